@@ -1,7 +1,9 @@
 package transport_test
 
 import (
+	"bytes"
 	"context"
+	"fmt"
 	"net"
 	"strings"
 	"testing"
@@ -25,18 +27,16 @@ type attacker struct {
 	member *gossip.Cluster
 }
 
-// newAttacker starts a member and an attacker on an in-memory network, until the test ends. It must be called in a
-// synctest bubble. An invalid response from the member fails the test.
-func newAttacker(t *testing.T) attacker {
-	t.Cleanup(func() { time.Sleep(time.Minute) }) // memberlist's probes and streams outlive Shutdown until they time out
-	var network memnet.Network
+// startMember runs a member until the test ends. It returns once the member has tried to join the one at memberAddress.
+func startMember(t *testing.T, network *memnet.Network, name, ip string) *gossip.Cluster {
 	member, err := gossip.New(gossip.Config{
-		Name:        "a",
+		Name:        name,
 		Label:       "cluster",
 		Role:        gossip.RoleAgent,
-		BindAddress: "10.0.0.1",
+		BindAddress: ip,
 		Port:        7947,
 		Insecure:    true,
+		Peers:       func(context.Context) ([]string, error) { return []string{memberAddress}, nil },
 		Transport:   network.Transport,
 	})
 	if err != nil {
@@ -45,6 +45,15 @@ func newAttacker(t *testing.T) attacker {
 	go member.Run(context.Background())
 	t.Cleanup(member.Close)
 	<-member.Ready()
+	return member
+}
+
+// newAttacker starts a member and an attacker on an in-memory network, until the test ends. It must be called in a
+// synctest bubble. An invalid response from the member fails the test.
+func newAttacker(t *testing.T) attacker {
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // memberlist's probes and streams outlive Shutdown until they time out
+	var network memnet.Network
+	member := startMember(t, &network, "a", "10.0.0.1")
 
 	inner, err := network.Transport(&memberlist.Config{Name: "attacker", AdvertiseAddr: "10.0.0.2", AdvertisePort: 7947})
 	if err != nil {
@@ -167,4 +176,62 @@ func TestInvalidMembers(t *testing.T) {
 			t.Errorf("got %d live or departed members, want 2", got)
 		}
 	})
+}
+
+// TestReplayedPushPull replays one recorded push/pull on 1,500 connections that never read the response. A member's requests
+// must get through meanwhile, and a new member must be able to join once the attacker opens no more connections.
+func TestReplayedPushPull(t *testing.T) {
+	const connections, duration = 1500, 5 * time.Second
+	for name, test := range map[string]struct {
+		members int // in the push/pull; these take 62 bytes each, and real ones about 150
+		hosts   int
+		spread  time.Duration // the time over which the connections are opened
+	}{
+		"small":                          {members: 1, hosts: 1},
+		"small, from many hosts":         {members: 1, hosts: connections},
+		"150 KB, from many hosts":        {members: 2500, hosts: connections},
+		"150 KB, paced":                  {members: 2500, hosts: 1, spread: duration},
+		"150 KB, paced, from many hosts": {members: 2500, hosts: connections, spread: duration},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				t.Cleanup(func() { time.Sleep(time.Minute) }) // memberlist's probes and streams outlive Shutdown until they time out
+				var network memnet.Network
+				startMember(t, &network, "a", "10.0.0.1")
+				requester := startMember(t, &network, "requester", "10.0.0.2")
+
+				pushPull := transport.EncodeMessage(transport.PushPullMsg, map[string]any{"Nodes": test.members})
+				pushPull = append(pushPull, bytes.Repeat(transport.MemberState, test.members)...)
+				recording := transport.EncodeFrame(transport.NewCipher("cluster", nil).Seal(transport.KindStream, pushPull))
+				for h := range test.hosts {
+					host, err := network.Transport(&memberlist.Config{AdvertiseAddr: fmt.Sprintf("10.1.%d.%d", h/256, h%256), AdvertisePort: 1})
+					if err != nil {
+						t.Fatal(err)
+					}
+					defer host.Shutdown()
+					for i := h; i < connections; i += test.hosts {
+						time.AfterFunc(test.spread*time.Duration(i)/connections, func() {
+							if conn, err := host.DialTimeout(memberAddress, time.Second); err == nil {
+								_, _ = conn.Write(recording) // fails if the member evicts the stream
+							}
+						})
+					}
+				}
+
+				for start := time.Now(); time.Since(start) < duration; {
+					time.Sleep(100 * time.Millisecond)
+					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+					if err := requester.Call(ctx, "a", "ping", ""); err != nil {
+						t.Errorf("after %s: %v", time.Since(start), err)
+					}
+					cancel()
+				}
+
+				time.Sleep(5 * time.Second)
+				if _, ok := startMember(t, &network, "new", "10.0.0.3").Member("a"); !ok {
+					t.Error("a new member could not join")
+				}
+			})
+		})
+	}
 }

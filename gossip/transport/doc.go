@@ -2,8 +2,8 @@
 //
 // Inbound traffic passes three stages before it reaches memberlist:
 //
-//   - A limiter bounds the memory held by inbound streams. It evicts unauthenticated streams under a flood, and applies
-//     backpressure to a burst from many hosts.
+//   - A limiter bounds the memory held by inbound streams. Under a flood, it evicts those that are not being served yet.
+//     It applies backpressure to a burst from many hosts.
 //   - A [Cipher] authenticates and decrypts each message.
 //   - A filter rejects malformed messages. memberlist 0.7.0 trusts length fields, so a 31-byte message from a
 //     compromised node could make it allocate 4 GB.

@@ -7,17 +7,18 @@ import (
 	"time"
 )
 
-// evictionDelay is how long a new stream has to authenticate before it can be evicted, provided that its host is within
+// evictionDelay is how long a new stream can wait before it can be evicted, provided that its host is within
 // its share. It covers one TCP retransmission (200 ms), and still drains a listen backlog of 4,096 idle connections in
 // a second.
 const evictionDelay = 250 * time.Millisecond
 
-// streamLimiter bounds the memory held by inbound streams. At capacity, it evicts the oldest unauthenticated stream of
-// the host with the highest usage. If that host is within its share, the load looks like a burst of members, and new
-// streams wait for up to evictionDelay instead. Authenticated streams are never evicted.
+// streamLimiter bounds the memory held by inbound streams. A stream is waiting until its message has been authenticated and
+// can be served. At capacity, the limiter evicts the oldest waiting stream of the host with the highest usage. If that host
+// is within its share, the load looks like a burst of members, and new streams are held back for up to evictionDelay
+// instead. A stream that is being served is never evicted.
 type streamLimiter struct {
 	capacity  int // bytes
-	hostShare int // unauthenticated bytes per host to which evictionDelay applies
+	hostShare int // bytes of waiting streams per host to which evictionDelay applies
 
 	mu      sync.Mutex
 	freed   *sync.Cond
@@ -28,12 +29,13 @@ type streamLimiter struct {
 
 type inboundStream struct {
 	net.Conn
-	limiter       *streamLimiter
-	host          string
-	admitted      time.Time // guarded by limiter.mu
-	reserved      int       // guarded by limiter.mu; bytes
-	authenticated bool      // guarded by limiter.mu
-	closed        bool      // guarded by limiter.mu
+	limiter  *streamLimiter
+	host     string
+	done     chan struct{} // closed with the stream
+	admitted time.Time     // guarded by limiter.mu
+	reserved int           // guarded by limiter.mu; bytes
+	served   bool          // guarded by limiter.mu
+	closed   bool          // guarded by limiter.mu
 }
 
 func newStreamLimiter(capacity, hostShare int) *streamLimiter {
@@ -45,7 +47,7 @@ func newStreamLimiter(capacity, hostShare int) *streamLimiter {
 // admit starts tracking conn, and reserves the given number of bytes for the new stream. admit may block or evict other
 // streams. If the limiter is closed, admit closes conn and returns nil.
 func (l *streamLimiter) admit(conn net.Conn, bytes int) *inboundStream {
-	s := &inboundStream{Conn: conn, limiter: l, host: conn.RemoteAddr().String()}
+	s := &inboundStream{Conn: conn, limiter: l, host: conn.RemoteAddr().String(), done: make(chan struct{})}
 	if host, _, err := net.SplitHostPort(s.host); err == nil {
 		s.host = host
 	}
@@ -75,7 +77,7 @@ func (l *streamLimiter) reserveLocked(s *inboundStream, bytes int) bool {
 		switch {
 		case victim == nil: // no stream can be evicted, so wait for one to be closed
 			l.freed.Wait()
-		case delay > 0: // the victim still has time to authenticate
+		case delay > 0: // the victim may still wait
 			timer := time.AfterFunc(delay, func() { // sync.Cond has no timeout
 				l.mu.Lock()
 				defer l.mu.Unlock()
@@ -99,11 +101,11 @@ func (l *streamLimiter) reserveLocked(s *inboundStream, bytes int) bool {
 	return true
 }
 
-// selectVictimLocked returns the oldest unauthenticated stream of the host with the most unauthenticated bytes, or nil.
+// selectVictimLocked returns the oldest waiting stream of the host whose waiting streams hold the most bytes, or nil.
 // The caller must not evict it before the delay, which can be negative, has passed.
 func (l *streamLimiter) selectVictimLocked(requester *inboundStream) (victim *inboundStream, delay time.Duration) {
 	isEvictable := func(s *inboundStream) bool {
-		return !s.authenticated && s != requester && s.reserved > 0
+		return !s.served && s != requester && s.reserved > 0
 	}
 
 	bytesByHost := make(map[string]int)
@@ -134,17 +136,18 @@ func (l *streamLimiter) removeLocked(s *inboundStream) error {
 		return nil
 	}
 	s.closed = true
+	close(s.done)
 	l.used -= s.reserved
 	l.streams = slices.DeleteFunc(l.streams, func(other *inboundStream) bool { return other == s })
 	l.freed.Broadcast()
 	return s.Conn.Close()
 }
 
-// markAuthenticated exempts the stream from eviction.
-func (s *inboundStream) markAuthenticated() {
+// markServed exempts the stream from eviction.
+func (s *inboundStream) markServed() {
 	s.limiter.mu.Lock()
 	defer s.limiter.mu.Unlock()
-	s.authenticated = true
+	s.served = true
 }
 
 // Close closes the connection and releases its bytes. It is idempotent.

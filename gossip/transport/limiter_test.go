@@ -8,7 +8,7 @@ import (
 )
 
 // TestStreamLimiter applies random operations to a limiter. After each, it verifies that the limiter's usage is accurate
-// and within its capacity, and that no authenticated stream was evicted.
+// and within its capacity, and that no served stream was evicted.
 func TestStreamLimiter(t *testing.T) {
 	const (
 		capacity = 100
@@ -17,13 +17,13 @@ func TestStreamLimiter(t *testing.T) {
 		noHostShare = 0
 		// These two limits keep the streams that cannot be evicted small. The test has one goroutine, so it would hang
 		// if the limiter had to wait for capacity.
-		maxAuthenticated = 2
-		largeStream      = 30
+		maxServed   = 2
+		largeStream = 30
 	)
 	random := rand.New(rand.NewPCG(1, 2))
 	limiter := newStreamLimiter(capacity, noHostShare)
-	var streams []*inboundStream       // all that were admitted, including closed ones
-	var authenticated []*inboundStream // those that must still be open, oldest first
+	var streams []*inboundStream // all that were admitted, including closed ones
+	var served []*inboundStream  // those that must still be open, oldest first
 
 	for range 20_000 {
 		switch roll := random.IntN(10); {
@@ -32,26 +32,26 @@ func TestStreamLimiter(t *testing.T) {
 			streams = append(streams, limiter.admit(conn, 1+random.IntN(10)))
 		case roll < 8 && len(streams) > 0: // 30%: grow a stream
 			stream := streams[random.IntN(len(streams))]
-			if !stream.authenticated && stream.reserved < largeStream {
+			if !stream.served && stream.reserved < largeStream {
 				stream.grow(random.IntN(10))
 			}
-		case roll < 9 && len(streams) > 0: // 10%: authenticate a stream
+		case roll < 9 && len(streams) > 0: // 10%: serve a stream
 			stream := streams[random.IntN(len(streams))]
-			if !stream.closed && len(authenticated) < maxAuthenticated && stream.reserved < largeStream {
-				stream.markAuthenticated()
-				authenticated = append(authenticated, stream)
+			if !stream.closed && len(served) < maxServed && stream.reserved < largeStream {
+				stream.markServed()
+				served = append(served, stream)
 			}
-		case len(authenticated) > 0: // 10%: close the oldest authenticated stream
-			authenticated[0].Close()
-			authenticated = authenticated[1:]
+		case len(served) > 0: // 10%: close the oldest served stream
+			served[0].Close()
+			served = served[1:]
 		}
-		checkLimiterInvariants(t, limiter, authenticated)
+		checkLimiterInvariants(t, limiter, served)
 	}
 }
 
 // checkLimiterInvariants verifies that the limiter's usage equals the sum of its streams' reservations and is within its
-// capacity, and that the authenticated streams are still open.
-func checkLimiterInvariants(t *testing.T, limiter *streamLimiter, authenticated []*inboundStream) {
+// capacity, and that the served streams are still open.
+func checkLimiterInvariants(t *testing.T, limiter *streamLimiter, served []*inboundStream) {
 	t.Helper()
 	reserved := 0
 	for _, stream := range limiter.streams {
@@ -60,8 +60,8 @@ func checkLimiterInvariants(t *testing.T, limiter *streamLimiter, authenticated 
 	if reserved != limiter.used || reserved > limiter.capacity {
 		t.Fatalf("streams reserve %d bytes, limiter counts %d, capacity is %d", reserved, limiter.used, limiter.capacity)
 	}
-	if slices.ContainsFunc(authenticated, func(s *inboundStream) bool { return s.closed }) {
-		t.Fatal("an authenticated stream was evicted")
+	if slices.ContainsFunc(served, func(s *inboundStream) bool { return s.closed }) {
+		t.Fatal("a served stream was evicted")
 	}
 }
 

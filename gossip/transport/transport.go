@@ -43,7 +43,7 @@ const (
 	// stream.
 	maxInboundBytes = 16 << 20
 	streamCost      = 16 << 10
-	// hostShare is the size in bytes of the unauthenticated streams that one host can have before they are evicted
+	// hostShare is the size in bytes of the waiting streams that one host can have before they are evicted
 	// without delay.
 	hostShare = 4 * streamCost
 	// frameHeaderSize is the size in bytes of the length that precedes each stream message.
@@ -53,7 +53,7 @@ const (
 	smallMessageSize = 1 << 10
 	// maxPushPulls limits concurrent inbound push/pulls.
 	maxPushPulls = 8
-	// readTimeout limits the time for an inbound stream to deliver its message.
+	// readTimeout limits the time for an inbound stream to deliver its message, and then that for a push/pull to get a slot.
 	readTimeout = 2 * time.Second
 )
 
@@ -168,21 +168,28 @@ func (t *Transport) handleStream(stream *inboundStream) {
 		return
 	}
 	if isPacket {
+		stream.markServed()
 		t.deliver(&memberlist.Packet{Buf: request, From: stream.RemoteAddr(), Timestamp: time.Now()})
 		stream.Close()
 		return
 	}
 	conn := &encryptedConn{Conn: stream, transport: t, unread: request, received: true}
 
-	// Hold a slot until the stream is closed.
+	// A push/pull holds a slot until the stream is closed. It can be evicted while it waits for one, because anyone can replay
+	// a recorded push/pull on enough connections to use up the budget.
 	if request[0] == pushPullMsg {
 		select {
 		case t.pushPulls <- struct{}{}:
 			conn.onClose = sync.OnceFunc(func() { <-t.pushPulls })
-		case <-t.stopping:
+		case <-stream.done:
+			return
+		case <-time.After(deadline.Of(readTimeout)): // a real sender has given up by then
+			stream.Close()
+			return
 		}
 	}
 
+	stream.markServed()
 	select {
 	case t.streams <- conn:
 	case <-t.stopping:
@@ -214,10 +221,7 @@ func (t *Transport) readRequest(stream *inboundStream) (data []byte, isPacket bo
 	} else {
 		data, err = t.openStreamMessage(sealed)
 	}
-	switch {
-	case err == nil:
-		stream.markAuthenticated()
-	case errors.Is(err, ErrWrongKey), errors.Is(err, ErrWrongLabel):
+	if errors.Is(err, ErrWrongKey) || errors.Is(err, ErrWrongLabel) {
 		// Best effort: this lets the peer report the mismatch.
 		rejection := t.cipher.newHeader(kindRejection, headerSize)
 		_, _ = stream.Write(encodeFrame(rejection))

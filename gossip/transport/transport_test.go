@@ -98,3 +98,59 @@ func TestIdleStreamsFromManyHostsAreEvicted(t *testing.T) {
 		}
 	})
 }
+
+// TestBurstOfJoinsIsServed verifies that the limits on push/pulls let 1,000 members join the same peer at once, although each
+// of them keeps its slot for 10 ms.
+func TestBurstOfJoinsIsServed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const hosts = 1000
+		listener := fakeListener{streams: make(chan net.Conn)}
+		cipher := NewCipher("cluster", nil)
+		server := New(listener, cipher, func(net.Addr, error) {}, nil)
+		defer server.Shutdown()
+
+		join := append(encodeMessage(pushPullMsg, map[string]any{"Nodes": 1, "Join": true}), memberState...)
+		for host := range hosts {
+			go func() {
+				_, _ = listener.connect(host).Write(encodeFrame(cipher.Seal(KindStream, join))) // a failure shows up as a missing join
+			}()
+		}
+
+		for served := range hosts {
+			select {
+			case conn := <-server.StreamCh():
+				time.AfterFunc(10*time.Millisecond, func() { conn.Close() })
+			case <-time.After(time.Minute):
+				t.Fatalf("served %d of %d joins", served, hosts)
+			}
+		}
+	})
+}
+
+// TestWaitingPushPullsStayWithinBudget verifies that the transport lets go of the push/pulls that it has evicted.
+func TestWaitingPushPullsStayWithinBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const capacity = maxInboundBytes / streamCost
+		listener := fakeListener{streams: make(chan net.Conn)}
+		cipher := NewCipher("cluster", nil)
+		server := New(listener, cipher, func(net.Addr, error) {}, nil)
+		defer server.Shutdown()
+
+		recording := encodeFrame(cipher.Seal(KindStream, encodeMessage(pushPullMsg, map[string]any{"Nodes": 0})))
+		for range capacity + 100 {
+			if _, err := listener.connect(0).Write(recording); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+		}
+
+		for range capacity {
+			(<-server.StreamCh()).Close()
+		}
+		select {
+		case <-server.StreamCh():
+			t.Errorf("the transport kept more than %d streams", capacity)
+		case <-time.After(time.Minute):
+		}
+	})
+}
