@@ -37,8 +37,8 @@ const (
 	// maxInflightRequests limits inbound requests whose response has not been sent. Each response needs a connection.
 	// Excess requests are dropped, and their senders time out.
 	maxInflightRequests = 8192
-	// requestTimeout limits Call if its context has no earlier deadline.
-	requestTimeout = 30 * time.Second
+	// RequestTimeout limits Call if its context has no earlier deadline.
+	RequestTimeout = 30 * time.Second
 	// pingMethod is a built-in method that always succeeds.
 	pingMethod = "ping"
 )
@@ -87,7 +87,7 @@ func (c *Cluster) Call(ctx context.Context, to, method, payload string) error {
 
 // sendRequest returns the result of the recipient's handler. A request to the local member bypasses the network.
 func (c *Cluster) sendRequest(ctx context.Context, to string, address netip.AddrPort, method, payload string) error {
-	ctx, cancel := context.WithTimeout(ctx, deadline.Of(requestTimeout))
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(RequestTimeout))
 	defer cancel()
 
 	pending := pendingRequest{to: to, result: make(chan error, 1)}

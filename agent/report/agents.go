@@ -31,6 +31,18 @@ const (
 	clearRetryDelay = time.Second
 )
 
+// stopRequest records that a member's key was cleared on request. The request may have been forged.
+type stopRequest struct {
+	incarnation uint64
+	received    time.Time
+}
+
+// explains reports whether the request accounts for the member's missing key without a question to that member. It does so for
+// one syncInterval, by which time a member that really stops has usually left.
+func (s stopRequest) explains(m *gossip.Member, now time.Time) bool {
+	return s.incarnation == m.Incarnation && now.Sub(s.received) < syncInterval
+}
+
 // ClearAgents removes the keys of stopping agents from status.nodes, given their incarnations by node name. Any agent can
 // call it, regardless of the election. It retries if the API server is busy, and succeeds if the report does not exist.
 func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint64) error {
@@ -41,11 +53,13 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 
 	// The agents remain members for a while, so keep a sync from adding their keys back.
 	r.mu.Lock()
-	maps.DeleteFunc(r.stopped, func(node string, incarnation uint64) bool {
+	maps.DeleteFunc(r.stopped, func(node string, stop stopRequest) bool {
 		member, _ := r.opts.Cluster.Member(node) // the zero value if the agent has left
-		return member.Incarnation != incarnation
+		return member.Incarnation != stop.incarnation
 	})
-	maps.Copy(r.stopped, incarnations)
+	for node, incarnation := range incarnations {
+		r.stopped[node] = stopRequest{incarnation: incarnation, received: time.Now()}
+	}
 	r.mu.Unlock()
 
 	removeKeys := func(report *v1alpha1.SweepReport) {
@@ -78,9 +92,13 @@ func (r *Reporter) hasSuccessor(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(clearRetryDelay)) // a stopping agent is waiting
 	defer cancel()
 	r.mu.Lock()
-	others := slices.DeleteFunc(r.opts.Cluster.Members(), func(m *gossip.Member) bool { return r.stopped[m.Name] == m.Incarnation })
+	// Asking the members that have stopped would delay a mass shutdown. This agent answers at once, and so exposes requests
+	// that were forged for all members.
+	candidates := slices.DeleteFunc(r.opts.Cluster.Members(), func(m *gossip.Member) bool {
+		return m.Name != r.opts.Node && r.stopped[m.Name].incarnation == m.Incarnation
+	})
 	r.mu.Unlock()
-	return len(r.filterRunning(ctx, others)) > 0
+	return len(r.filterRunning(ctx, candidates)) > 0
 }
 
 // isServerBusy reports whether err is a transient failure of the API server. Other agents would get the same error, so
@@ -94,8 +112,8 @@ func isServerBusy(err error) bool {
 }
 
 // confirmNewAgents returns the new members that confirm that they are running. A member is new if it is an agent pod
-// without a key in status.nodes. Membership alone is not enough: the member may be stopping, and another agent may have
-// just cleared its key.
+// without a key in status.nodes, even if that key was cleared on request. Membership alone is not enough: the member may
+// be stopping, and another agent may have just cleared its key.
 func (r *Reporter) confirmNewAgents(ctx context.Context, in *syncInput) sets.Set[string] {
 	var keys map[string]v1alpha1.AgentStatus
 	if in.previous != nil {
@@ -107,7 +125,7 @@ func (r *Reporter) confirmNewAgents(ctx context.Context, in *syncInput) sets.Set
 	r.mu.Lock()
 	newMembers := slices.DeleteFunc(r.opts.Elector.VerifiedMembers(), func(m *gossip.Member) bool {
 		_, hasKey := keys[m.Name]
-		return hasKey || r.stopped[m.Name] == m.Incarnation
+		return hasKey || r.stopped[m.Name].explains(m, in.now)
 	})
 	r.mu.Unlock()
 	return r.filterRunning(ctx, newMembers)
@@ -150,10 +168,13 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	defer r.mu.Unlock()
 	agents := map[string]v1alpha1.AgentStatus{}
 	for _, m := range r.opts.Cluster.Members() {
-		if r.stopped[m.Name] == m.Incarnation {
+		// Check the request again, because the member may have started to stop since it confirmed that it is running.
+		stop, requested := r.stopped[m.Name]
+		disproved := in.running.Has(m.Name) && !stop.explains(m, in.now)
+		if requested && stop.incarnation == m.Incarnation && !disproved {
 			continue // the member is shutting down
 		}
-		delete(r.stopped, m.Name) // if it is listed with another incarnation, the agent has restarted
+		delete(r.stopped, m.Name) // the agent has restarted, or never stopped
 
 		_, hasKey := s.Nodes[m.Name]
 		if hasKey || in.running.Has(m.Name) {

@@ -75,7 +75,7 @@ type Reporter struct {
 	mu          sync.Mutex
 	rows        map[string]v1alpha1.OwnerStatus // by target
 	removed     map[string]int64                // removals that have not been written yet, by target
-	stopped     map[string]uint64               // incarnations of the members whose keys this agent has cleared
+	stopped     map[string]stopRequest          // members whose keys this agent has cleared
 	absentSince map[string]time.Time            // nodes that have a key but no member
 	latest      *v1alpha1.SweepReport           // result of the last update; never modified
 	updatedAt   time.Time
@@ -91,7 +91,7 @@ func New(opts Options) *Reporter {
 		writing: semaphore.NewWeighted(1),
 		rows:    map[string]v1alpha1.OwnerStatus{},
 		removed: map[string]int64{},
-		stopped: map[string]uint64{},
+		stopped: map[string]stopRequest{},
 	}
 }
 

@@ -12,8 +12,10 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
+	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 	"k8s.io/apimachinery/pkg/types"
 
@@ -35,6 +37,9 @@ const (
 	// ClearTimeout is the time to allow for ClearSelf, 44 seconds. It leaves some for the successor of a target's owner, and
 	// the last ownerTimeout for the agent itself.
 	ClearTimeout = targetTimeout + 3*ownerTimeout
+	// maxRefusals is how many members must refuse a request for its time before the agent concludes that its own clock is
+	// wrong, and that the other members would refuse it too.
+	maxRefusals = 3
 )
 
 // Gossip RPC methods.
@@ -48,12 +53,19 @@ const reportTarget = ""
 
 // clearRequest asks a member to clear the sender's entries.
 type clearRequest struct {
+	// Time is when this attempt was sent, by the sender's clock. It keeps a recording from being replayed later.
+	Time time.Time `json:"time"`
 	// Target names a target with clearOnStop, or is reportTarget.
 	Target string `json:"target,omitempty"`
 	// The request covers the resources that Owner owns among Active. Sending the requester's view of the election
 	// ensures that its requests cover every resource, even if the recipients have different views.
 	Owner  string   `json:"owner,omitempty"`
 	Active []string `json:"active,omitempty"`
+}
+
+// isRecent allows for a sender whose clock is ahead or behind. A request without a time is not recent.
+func (r *clearRequest) isRecent(now time.Time) bool {
+	return now.Sub(r.Time).Abs() <= gossip.RequestTimeout
 }
 
 func (r *clearRequest) covers(target *status.Target, resource types.NamespacedName) bool {
@@ -74,6 +86,7 @@ type Options struct {
 	// OnRemoved receives the entries that this agent has cleared from a target.
 	OnRemoved func(*status.TargetReport)
 	Undo      status.UndoLog
+	Logger    *zap.Logger
 }
 
 // IsRunning reports whether a member responds and has not started to clear its entries.
@@ -136,25 +149,30 @@ func timeoutFor(target string) time.Duration {
 	return targetTimeout
 }
 
-// sendRequest tries each of the members in turn, until one succeeds or patience runs out. It then serves the request itself,
-// because this agent may reach the API server although no other member does, or although it reaches no other member.
+// sendRequest tries each of the members in turn, until one succeeds, patience runs out, or maxRefusals have refused the
+// request for its time. It then serves the request itself, because this agent may reach the API server although no other
+// member does, or although it reaches no other member.
 func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []string, patience time.Duration) error {
-	payload, err := json.Marshal(req)
-	if err != nil {
-		return err
-	}
-
 	membersCtx, cancel := context.WithTimeout(ctx, deadline.Of(patience))
 	defer cancel()
+	refusals := 0
 	for _, member := range slices.Compact(members) { // a substitute for an empty active set is listed twice
-		if s.callWithTimeout(membersCtx, member, req.Target, string(payload)) == nil {
+		err := s.callWithTimeout(membersCtx, member, req)
+		if err == nil {
 			return nil
 		}
-		if membersCtx.Err() != nil {
+		if strings.Contains(err.Error(), errNotRecent.Error()) { // a response has only the text of an error
+			refusals++
+			s.warnOfClock.Do(func() {
+				s.opts.Logger.Warn("a member refused to clear this node's entries, probably because its clock or this node's is wrong; "+
+					"check the time on both nodes", zap.String("member", member), zap.Error(err))
+			})
+		}
+		if membersCtx.Err() != nil || refusals == maxRefusals {
 			break
 		}
 	}
-	err = s.opts.Cluster.Call(ctx, s.opts.Node, methodClear, string(payload))
+	err := s.call(ctx, s.opts.Node, req)
 	if err == nil {
 		return nil
 	}
@@ -167,10 +185,10 @@ func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []s
 }
 
 // callWithTimeout gives up in time to try another member.
-func (s *Service) callWithTimeout(ctx context.Context, member, target, payload string) error {
-	ctx, cancel := context.WithTimeout(ctx, deadline.Of(timeoutFor(target)))
+func (s *Service) callWithTimeout(ctx context.Context, member string, req clearRequest) error {
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(timeoutFor(req.Target)))
 	defer cancel()
-	if target != reportTarget {
+	if req.Target != reportTarget {
 		// Pings tell a crashed owner from a busy one much sooner than gossip does, which leaves time for the next recipient.
 		go func() {
 			for delay := ownerTimeout / 4; sleep.For(ctx, delay) == nil; delay = ownerTimeout {
@@ -180,5 +198,14 @@ func (s *Service) callWithTimeout(ctx context.Context, member, target, payload s
 			}
 		}()
 	}
-	return s.opts.Cluster.Call(ctx, member, methodClear, payload)
+	return s.call(ctx, member, req)
+}
+
+func (s *Service) call(ctx context.Context, member string, req clearRequest) error {
+	req.Time = time.Now()
+	payload, err := json.Marshal(req)
+	if err != nil {
+		return err
+	}
+	return s.opts.Cluster.Call(ctx, member, methodClear, string(payload))
 }

@@ -30,14 +30,16 @@ const (
 )
 
 var (
+	errNotRecent    = errors.New("the time of the request is too far from the recipient's clock")
 	errNotMember    = errors.New("the requester is not a member, or has restarted")
 	errNameConflict = errors.New("another agent claims this node's name, and the entries may be its own")
 )
 
 // Service sends and serves cleanup requests. It is safe for concurrent use.
 type Service struct {
-	opts     Options
-	stopping atomic.Bool
+	opts        Options
+	stopping    atomic.Bool
+	warnOfClock sync.Once
 	// queue holds the names of the targets with pending requests, including reportTarget.
 	queue workqueue.TypedInterface[string]
 
@@ -76,13 +78,16 @@ func (s *Service) handleRunning(_ gossip.Request, respond func(error)) {
 	respond(nil)
 }
 
-// handleClear queues a request, unless the entries may belong to a different agent process on the sender's node.
+// handleClear queues a request, unless it may be a replay, or the entries may belong to a different agent process on the
+// sender's node.
 func (s *Service) handleClear(call gossip.Request, respond func(error)) {
 	req := &pendingRequest{node: call.From, incarnation: call.Incarnation, respond: respond}
 	err := json.Unmarshal([]byte(call.Payload), &req.clearRequest)
 	switch {
 	case err != nil:
 		respond(fmt.Errorf("decode request: %w", err))
+	case !req.isRecent(time.Now()):
+		respond(errNotRecent)
 	case !s.isCurrent(req):
 		respond(errNotMember)
 	case req.node == s.opts.Node && s.opts.Cluster.HasNameConflict():

@@ -179,8 +179,10 @@ func (r *runner) measureGossip(ctx context.Context) (err error) {
 
 	// As on SIGTERM, the members have their keys in the SweepReport cleared before they leave.
 	_, err = measure("leave", func() error {
+		members.running.Store(int64(remaining))
+		payload := fmt.Sprintf(`{"time": %q}`, time.Now().Format(time.RFC3339))
 		for i := remaining; i < len(names); i++ {
-			go members.sendRPC(i, fields{"id": 1, "incarnation": memberIncarnation, "method": "clear", "payload": "{}"})
+			go members.sendRPC(i, fields{"id": 1, "incarnation": memberIncarnation, "method": "clear", "payload": payload})
 		}
 		if err := errors.Join(c.writeAgentEndpoints(ctx, names[:remaining], address), waitForKeys(remaining)); err != nil {
 			return err
@@ -222,6 +224,7 @@ func (c *cluster) startMembers(ctx context.Context, names []string, key string) 
 		cipher:  transport.NewCipher(string(kubeSystem.GetUID()), [][]byte{hash[:]}),
 		packets: packets,
 	}
+	members.running.Store(int64(len(names)))
 	go members.run(ctx, streams)
 	return members, nil
 }

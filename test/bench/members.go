@@ -64,7 +64,8 @@ type simulatedMembers struct {
 	// Encrypted bytes from and to the agent, without push/pulls.
 	sent, received atomic.Int64
 	pushPullSize   atomic.Int64
-	agentIsQuiet   atomic.Bool // its last ack carried no gossip
+	agentIsQuiet   atomic.Bool  // its last ack carried no gossip
+	running        atomic.Int64 // the members from this index on are stopping
 
 	mu      sync.Mutex
 	states  []memberState // in the order of names; nil until the agent joins
@@ -166,7 +167,7 @@ func (m *simulatedMembers) hasLeft(name string) bool {
 	return m.states != nil && m.states[slices.Index(m.names, name)].State == memberlist.StateLeft
 }
 
-// handleStream answers a push/pull, a probe, or a request of gossip.Cluster.Call. Every request succeeds.
+// handleStream answers a push/pull, a probe, or a request of gossip.Cluster.Call.
 func (m *simulatedMembers) handleStream(conn net.Conn) {
 	defer conn.Close()
 	data, size, err := m.readStream(conn)
@@ -192,7 +193,11 @@ func (m *simulatedMembers) handleStream(conn net.Conn) {
 		To, Method string
 	}
 	if json.Unmarshal(data[len(data)-header.UserMsgLen:], &request) == nil && request.Method != "" && !m.hasLeft(request.To) {
-		m.sendRPC(slices.Index(m.names, request.To), fields{"id": request.ID})
+		member, response := slices.Index(m.names, request.To), fields{"id": request.ID}
+		if request.Method == "running" && int64(member) >= m.running.Load() {
+			response["error"] = "the agent is shutting down"
+		}
+		m.sendRPC(member, response)
 	}
 }
 

@@ -318,6 +318,10 @@ func (f *fixture) kill(nodes ...string) {
 // join adds a gossip member that is not an agent and has no endpoint. The member advertises itself as eligible for the
 // active set, but does no work. It answers every request with the given response, where nil means success.
 func (f *fixture) join(name string, response error) *gossip.Cluster {
+	return f.joinWithHandler(name, func(_ gossip.Request, respond func(error)) { respond(response) })
+}
+
+func (f *fixture) joinWithHandler(name string, handler gossip.Handler) *gossip.Cluster {
 	f.lastIP = f.lastIP.Next()
 	member, err := gossip.New(gossip.Config{
 		Name:        name,
@@ -337,7 +341,7 @@ func (f *fixture) join(name string, response error) *gossip.Cluster {
 	member.SetEligible(true)
 	// These are the RPC methods that agents use to clear the entries of an agent that is stopping.
 	for _, method := range []string{"clear", "running"} {
-		member.Handle(method, func(_ gossip.Request, respond func(error)) { respond(response) })
+		member.Handle(method, handler)
 	}
 
 	go func() {

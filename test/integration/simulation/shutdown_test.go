@@ -1,8 +1,10 @@
 package simulation
 
 import (
+	"bytes"
 	"errors"
 	"math/rand/v2"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -14,6 +16,7 @@ import (
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/gossip/transport"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework"
 )
@@ -38,6 +41,30 @@ func TestLastAgentReportsNoAgents(t *testing.T) {
 			f.stopCleanly(node)
 		}
 		f.expect(f.hasState(v1alpha1.NoAgents))
+	})
+}
+
+// TestStoppingAgentsAreNotQuestioned verifies that the owner of the SweepReport, which asks members without a key whether they
+// are running, sends no such request to the agents that stop in an ordinary way.
+func TestStoppingAgentsAreNotQuestioned(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		questions := 0
+		f.tap(func(_, _ string, frame []byte) []byte {
+			message, _ := insecureCipher.Open(transport.KindStream, frame[4:])
+			questions += bytes.Count(message, []byte(`"method":"running"`))
+			return frame
+		})
+		f.targetConfig = "clearOnStop: true"
+		nodes := f.startCluster(8)
+		f.injectOn("patch widgets", fault{delay: 3 * time.Second}) // the agents remain members after their keys are cleared
+
+		// The first agent's departure causes a sync while the others are still stopping.
+		questions = 0
+		f.agents[nodes[5]].cancel()
+		f.advance(time.Second)
+		f.stopCleanly(nodes[6:]...)
+		framework.Equal(f.T, f.stop(nodes[5]), nil)
+		framework.Equal(f.T, questions, 0)
 	})
 }
 
@@ -129,6 +156,92 @@ func TestShutdownWhenNoPeerCanHelp(t *testing.T) {
 			})
 		})
 	}
+}
+
+// skewClock makes the requests to clear that a node's agent sends look as if its clock were off, because all agents share
+// the fake clock. It applies to an agent that starts afterward, and returns the number of such requests so far.
+func (f *fixture) skewClock(node string, skew time.Duration) (requests *int) {
+	requests = new(int)
+	timestamp := regexp.MustCompile(`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d`)
+	f.tap(func(from, _ string, frame []byte) []byte {
+		message, err := insecureCipher.Open(transport.KindStream, frame[4:])
+		if from != node || err != nil || !bytes.Contains(message, []byte(`"method":"clear"`)) {
+			return frame
+		}
+		*requests++
+		message = timestamp.ReplaceAllFunc(message, func(text []byte) []byte {
+			const layout = "2006-01-02T15:04:05"
+			sent, _ := time.Parse(layout, string(text))
+			return sent.Add(skew).AppendFormat(nil, layout)
+		})
+		return encodeFrame(insecureCipher.Seal(transport.KindStream, message))
+	})
+	return requests
+}
+
+// TestShutdownWithWrongClock stops an agent whose requests all members refuse for their time. After a few refusals, it must
+// clear its entries itself, and log the likely cause once.
+func TestShutdownWithWrongClock(t *testing.T) {
+	for name, test := range map[string]struct {
+		skew                time.Duration
+		staticPeers, cutOff bool
+		warnings            int
+	}{
+		"correct":                       {},
+		"ahead":                         {skew: time.Hour, warnings: 1},
+		"behind":                        {skew: -time.Hour, warnings: 1},
+		"correct, static peers":         {staticPeers: true},
+		"ahead, static peers":           {skew: time.Hour, staticPeers: true, warnings: 1},
+		"behind, static peers":          {skew: -time.Hour, staticPeers: true, warnings: 1},
+		"ahead, cut off":                {skew: time.Hour, cutOff: true},
+		"behind, static peers, cut off": {skew: -time.Hour, staticPeers: true, cutOff: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				f.targetConfig = "clearOnStop: true"
+				nodes := rankedNodes(8)
+				others, stopping := nodes[:7], nodes[7]
+				if test.staticPeers {
+					f.usePeers(nodes[:3]...)
+				}
+				requests := f.skewClock(stopping, test.skew)
+				f.start(time.Hour, others...)
+				f.start(-test.skew, stopping)
+				f.advance(time.Minute)
+				f.eventually(time.Minute, f.listsAgents())
+				if test.cutOff {
+					f.network.Partition(stopping)
+				}
+
+				start := time.Now()
+				f.stopCleanly(stopping)
+				if took := time.Since(start); took > agent.StopTimeout {
+					f.Errorf("shutdown took %s, want at most %s", took, agent.StopTimeout)
+				}
+				f.expect(f.hasNoEntries(stopping), f.hasEntries(others...))
+				framework.Equal(f.T, len(f.logsMatching(`^WARN\t.*clock`)), test.warnings)
+				framework.Equal(f.T, f.writes[stopping] > 0, test.skew != 0)
+				// There is a request for the SweepReport, and one for the share of each of the five active agents.
+				if limit := 3 * (1 + 5); !test.cutOff && *requests > limit {
+					f.Errorf("the agent asked %d times, want at most %d", *requests, limit)
+				}
+			})
+		})
+	}
+}
+
+// TestShutdownAsksPastFailingMembers verifies that only refusals for the time end the search for a member that can help, and
+// that each attempt has its own time. The first five members take over 30 seconds to fail.
+func TestShutdownAsksPastFailingMembers(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "clearOnStop: true"
+		nodes := f.startCluster(7)
+		helper, stopping := nodes[5], nodes[6]
+		f.injectOn("list widgets", fault{delay: 6200 * time.Millisecond, err: errForbidden}, nodes[:5]...)
+		f.stopCleanly(stopping)
+		f.expect(f.hasNoEntries(stopping), f.hasNoWritesBy(without(nodes, helper)...))
+		framework.Equal(f.T, len(f.logsMatching("clock")), 0)
+	})
 }
 
 // TestLastAgentWithAKeyHasSuccessor stops the only agent in the SweepReport while another one runs that is not listed yet, as

@@ -17,6 +17,7 @@ const (
 	podip      = "./dataplane/podip"
 	scrub      = "./dataplane/scrub"
 	presets    = "./test/integration/presets"
+	transport  = "./gossip/transport"
 	simulation = "./test/integration/simulation"
 )
 
@@ -801,4 +802,28 @@ var mutants = []mutant{
 		"agent/selfcleanup/service.go", "s.opts.Cluster.HasNameConflict()", "false"},
 	{"a late request clears nothing", simulation, "TestLateRequestClearsNothing",
 		"agent/selfcleanup/service.go", "!req.expired.Load()", "true"},
+
+	// Replayed and forged gossip.
+	{"replay: a recorded shutdown clears nothing", simulation, "TestReplayedShutdownClearsNothing",
+		"agent/selfcleanup/service.go", "!req.isRecent(time.Now())", "false"},
+	{"replay: a request from the future is refused", simulation, "TestOnlyRecentRequestsAreServed",
+		"agent/selfcleanup/clear_self.go", "now.Sub(r.Time).Abs()", "now.Sub(r.Time)"},
+	{"replay: an agent with a wrong clock asks few members", simulation, "TestShutdownWithWrongClock",
+		"agent/selfcleanup/clear_self.go", " || refusals == maxRefusals", ""},
+	{"replay: other failures do not count as refusals", simulation, "TestShutdownAsksPastFailingMembers",
+		"agent/selfcleanup/clear_self.go", "errNotRecent.Error())", `"")`},
+	{"replay: a running agent gets its key back", simulation, "TestForgedClearHeals/sent_to_the_owner",
+		"agent/report/agents.go", " && now.Sub(s.received) < syncInterval", ""},
+	{"replay: an earlier confirmation adds no key", simulation, "TestEarlierConfirmationAddsNoKey",
+		"agent/report/agents.go", " && !stop.explains(m, in.now)", ""},
+	{"replay: an ordinary stop causes no question", simulation, "TestStoppingAgentsAreNotQuestioned",
+		"agent/report/agents.go", " || r.stopped[m.Name].explains(m, in.now)", ""},
+	{"replay: a running agent does not report NoAgents", simulation, "TestForgedClearHeals/for_all_agents",
+		"agent/report/agents.go", "m.Name != r.opts.Node && ", ""},
+	{"replay: a waiting push/pull can be evicted", transport, "TestReplayedPushPull",
+		"gossip/transport/transport.go", "if request[0] == pushPullMsg {", "if stream.markServed(); request[0] == pushPullMsg {"},
+	{"replay: an evicted push/pull frees its memory", transport, "TestWaitingPushPullsStayWithinBudget",
+		"gossip/transport/transport.go", "case <-stream.done:", "case <-t.stopping:"},
+	{"replay: a push/pull waits only briefly for a slot", transport, "TestReplayedPushPull",
+		"gossip/transport/transport.go", "time.After(deadline.Of(readTimeout))", "time.After(time.Hour)"},
 }
