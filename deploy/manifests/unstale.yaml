@@ -2863,6 +2863,9 @@ spec:
   - expression: 'object.metadata.?finalizers.orValue([]).size() == 0 && object.metadata.?ownerReferences.orValue([]).size() == 0'
     message: "a Removal must have no finalizers or owners"
     reason: Forbidden
+  - expression: 'bytes("%s %s".format([dyn(object.metadata), dyn(object).?time.orValue("")])).size() <= 4096'
+    message: "the metadata and the time of a Removal must not exceed 4 KiB"
+    reason: Forbidden
 ---
 # Source: unstale/templates/admissionpolicies.yaml
 apiVersion: admissionregistration.k8s.io/v1

@@ -34,6 +34,24 @@ func TestHistoryPolicies(t *testing.T) {
 	create(`"annotations"`, `"other"`).waitUntilForbidden(t, token, "length of records")
 	create(`"name"`, `"finalizers": ["a.io/b"], "name"`).waitUntilForbidden(t, token, "no finalizers")
 	create(`"name"`, `"ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": "a", "uid": "u"}], "name"`).waitUntilForbidden(t, token, "or owners")
+	bulk := strings.Repeat("a", 5000)
+	var labels strings.Builder
+	for i := range 500 {
+		fmt.Fprintf(&labels, `"label-%d": "a", `, i)
+	}
+	for _, padded := range []dryRunRequest{
+		create(`"labels": {`, `"labels": {`+labels.String()),
+		create(`"annotations": {`, `"annotations": {"a": "`+bulk+`", `),
+		create(`"annotations": {`, `"annotations": {"a": "`+strings.Repeat("€", 2000)+`", `),
+		create(`"name"`, `"managedFields": [{"manager": "a", "operation": "Update", "apiVersion": "unstale.dev/v1alpha1",
+"fieldsType": "FieldsV1", "fieldsV1": {"f:`+bulk+`": {}}}], "name"`),
+		create(`"agent"`, `"time": "2026-01-01T00:00:00.`+strings.Repeat("0", 5000)+`Z", "agent"`),
+	} {
+		padded.waitUntilForbidden(t, token, "4 KiB")
+	}
+	// A mutating webhook may add a little.
+	create(`"labels": {`, `"labels": {"team": "a", `, `"annotations": {`, `"annotations": {"a": "`+bulk[:2000]+`", `,
+		`"agent"`, `"time": "2026-01-01T00:00:00Z", "agent"`).waitForResponse(t, token, http.StatusCreated, "")
 	create("AAAA", strings.Repeat("A", 1_400_004), `"4"`, `"1400004"`).waitForResponse(t, token, http.StatusUnprocessableEntity, "Too long")
 	create("AAAA", strings.Repeat("A", 1_400_000), `"4"`, `"1400000"`).waitForResponse(t, token, http.StatusCreated, "")
 

@@ -115,13 +115,15 @@ status.recovery. Other users may only delete status.recovery, which resets the r
 {{- $validations = append $validations (dict "expression" $recoveryAllowed "message" "only pruners may write status.recovery") }}
 {{- include "unstale.admissionPolicy" (dict "root" . "name" (printf "%s-reports" $name) "group" "unstale.dev" "resource" "sweepreports/status" "operation" "UPDATE" "object" $settings.report "variables" $statusVariables "validations" $validations) }}
 
-{{- /* The history. A Removal must name its true author and size, and must not be able to escape pruning. */}}
+{{- /* The history. A Removal must name its true author and the size of its records, and must not be able to escape pruning. */}}
 {{- $hasLabel := printf `.metadata.?labels[?"unstale.dev/report"].orValue("") == %s` (toJson $settings.report) }}
 {{- $otherRelease := "the label unstale.dev/report must name the SweepReport of this release" }}
 {{- $validations = append $requireBoundToken (dict "expression" (print "object" $hasLabel) "message" $otherRelease) }}
 {{- $validations = append $validations (dict "expression" `object.?agent.orValue("") == variables.callerNode` "message" "agent must be the node of the token's pod") }}
 {{- $validations = append $validations (dict "expression" `object.metadata.?annotations[?"unstale.dev/size"].orValue("") == string(object.?records.orValue("").size())` "message" "the annotation unstale.dev/size must be the length of records") }}
 {{- $validations = append $validations (dict "expression" `object.metadata.?finalizers.orValue([]).size() == 0 && object.metadata.?ownerReferences.orValue([]).size() == 0` "message" "a Removal must have no finalizers or owners") }}
+{{- /* Pruning counts only the records. The CRD limits the other fields, but not the metadata or the digits of a time. */}}
+{{- $validations = append $validations (dict "expression" `bytes("%s %s".format([dyn(object.metadata), dyn(object).?time.orValue("")])).size() <= 4096` "message" "the metadata and the time of a Removal must not exceed 4 KiB") }}
 {{- include "unstale.admissionPolicy" (dict "root" . "name" (printf "%s-removals-create" $name) "group" "unstale.dev" "resource" "removals" "operation" "CREATE" "validations" $validations) }}
 {{- $validations = append $requireBoundToken (dict "expression" (print "oldObject" $hasLabel) "message" $otherRelease) }}
 {{- include "unstale.admissionPolicy" (dict "root" . "name" (printf "%s-removals-delete" $name) "group" "unstale.dev" "resource" "removals" "operation" "DELETE" "validations" $validations) }}
