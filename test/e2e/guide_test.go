@@ -227,3 +227,36 @@ func TestInstallationGuide(t *testing.T) {
 	expect(hasKeys("gone"))
 	r.run(deleteHistory)
 }
+
+// TestReplacingStolenKey runs the documented commands as they are printed. They must replace all agents and the pruner with
+// pods that have only the new key, and revoke the old one as a login.
+func TestReplacingStolenKey(t *testing.T) {
+	c := useCluster(t)
+	r := &reader{T: t, cluster: c, dir: t.TempDir()}
+	runCommand(t, exec.Command("cp", "-R", "--parents", "deploy/chart", r.dir))
+	steps := r.blocks(operationsGuide, "Replace a stolen gossip key")
+	if err := os.WriteFile(filepath.Join(r.dir, "values.yaml"), []byte(values+steps[1].Text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	oldPods := c.agentPods(t)
+	for _, m := range c.machines {
+		m.agentSince = apiNow() // makes waitForAgents ignore the old agent
+	}
+
+	// A rollout back to the default key would split the agents during the next test, so that test installs the chart again.
+	c.installed = false
+	defer c.kubectl(t, "delete", "daemonset", "--namespace", "unstale", "--all", "--cascade=foreground")
+	r.run(steps[0].Text + steps[2].Text)
+	for node, pod := range c.agentPods(t) {
+		if pod.GetUID() == oldPods[node].GetUID() {
+			t.Errorf("the old pod on %s is not terminating", node)
+		}
+	}
+
+	c.waitForAgents(t)
+	c.waitForMemberCount(t, len(c.machines))
+	c.waitForReadyReport(t)
+	secrets := c.query("pods", "--namespace", "unstale", "-o=jsonpath={.items[*].spec.volumes[*].secret.secretName}")
+	framework.Equal(t, secrets, "new-gossip new-gossip new-gossip")
+	framework.Equal(t, strings.Contains(c.query("secrets", "--namespace", "unstale", "-o=name"), "unstale-gossip"), false)
+}
