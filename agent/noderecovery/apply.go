@@ -51,7 +51,9 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 		if applied {
 			upcoming = slices.DeleteFunc(upcoming, func(u v1alpha1.UpcomingAction) bool { return u.Action == string(d.Verdict) })
 		}
-		r.report.AddUpcoming(upcoming...)
+		if d != alreadyDeleted {
+			r.report.AddUpcoming(upcoming...)
+		}
 
 		// List again soon after a write, because another action may follow. Also do so after a conflict, but only after
 		// the first one, because an admission policy may reject the write forever.

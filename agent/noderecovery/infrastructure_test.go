@@ -528,8 +528,8 @@ func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 	})
 	report := f.reconcileUntil(func() bool { return !f.nodeExists("dead") })
 	f.expectDecision(report, "dead", "Keep/DeletionInProgress")
-	if report.State != status.OK {
-		t.Errorf("got state %s (%s), want OK", report.State, report.Message)
+	if report.State != status.OK || len(report.Upcoming) > 0 {
+		t.Errorf("got state %s (%s) and the announcements %v, want OK and none", report.State, report.Message, report.Upcoming)
 	}
 
 	// The next report no longer contains the Node.
