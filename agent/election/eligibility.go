@@ -204,7 +204,7 @@ func (c *checker) loadRoster(ctx context.Context) error {
 	unverified := slices.DeleteFunc(members, func(m *gossip.Member) bool { return roster.Endpoints.Has(endpointOf(m)) })
 	if roster.Endpoints != nil && len(unverified) > 0 {
 		c.opts.Logger.Warn("member is not an endpoint of the agents' Service and owns no resources; "+
-			"that is normal for agents that have just stopped, but if this persists, rotate the gossip key",
+			"that is normal for agents that have just stopped, but if this persists, see docs/tasks/operate.md#replace-a-stolen-gossip-key",
 			zap.String("member", unverified[0].Name), zap.Stringer("address", unverified[0].Address), zap.Int("count", len(unverified)))
 	}
 	return nil

@@ -170,8 +170,8 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	for _, m := range r.opts.Cluster.Members() {
 		// Check the request again, because the member may have started to stop since it confirmed that it is running.
 		stop, requested := r.stopped[m.Name]
-		disproved := in.running.Has(m.Name) && !stop.explains(m, in.now)
-		if requested && stop.incarnation == m.Incarnation && !disproved {
+		undisputed := requested && stop.incarnation == m.Incarnation && !in.running.Has(m.Name)
+		if undisputed || stop.explains(m, in.now) {
 			continue // the member is shutting down
 		}
 		delete(r.stopped, m.Name) // the agent has restarted, or never stopped

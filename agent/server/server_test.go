@@ -219,11 +219,11 @@ func TestReadiness(t *testing.T) {
 			name: "warning",
 			conditions: []Condition{
 				{Name: "started", OK: true},
-				{Name: "configuration", OK: true, Message: "the previous one is in use"},
+				{Name: "configuration", OK: true, Message: "this agent is paused"},
 			},
 			wantCode:    http.StatusOK,
 			wantBody:    "ready\n",
-			wantVerbose: "[+] started: ok\n[+] configuration: the previous one is in use\nready\n",
+			wantVerbose: "[+] started: ok\n[+] configuration: this agent is paused\nready\n",
 		},
 		{
 			name: "two failures",

@@ -20,8 +20,8 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "Unconfirmed", Verdict: "Keep",
-			Meaning: "A watch, a check or the removal itself failed, or the history cannot be saved. In the history, it marks a write that may or may not have been applied.",
-			Advice:  "Resolve the error in the message. Agents retry automatically.",
+			Meaning: "A watch, a check or the removal itself failed, or the history cannot be saved.",
+			Advice:  "Resolve the error in the message. Agents retry automatically. A Removal with this reason records a write that may or may not have been applied.",
 		},
 		{
 			Name: "UnknownName", Verdict: "Keep",

@@ -59,7 +59,7 @@ func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 		pointer := Pointer(paths[e.PathIndex].Path) + "/" + keyOrIndex
 		unchanged := Test(pointer, e.Raw)
 		var value any
-		if bytes.Contains(e.Raw, []byte("null")) && json.Unmarshal(e.Raw, &value) == nil && hasNullInList(value) {
+		if json.Unmarshal(e.Raw, &value) == nil && hasNullInList(value) {
 			unchanged = TestResourceVersion(r.resourceVersion) // the API server's JSON Patch library panics when it compares such a value
 		}
 		ops = append(ops, unchanged, Remove(pointer))

@@ -148,9 +148,7 @@ func (h *History) Add(reason verdict.Reason, records ...status.UndoRecord) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, record := range records {
-		if h.unconfirmed.Len() > 0 {
-			h.unconfirmed.Remove(writeID(reason, record)) // if the entry returns, its next removal is no retry
-		}
+		h.unconfirmed.Remove(writeID(reason, record)) // if the entry returns, its next removal is no retry
 		h.enqueue(reason, record)
 	}
 }

@@ -105,8 +105,9 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
+	reports, reportsErr := client.FindReports(cmd.Context(), "") // only warnings depend on them
 	if !hasFile {
-		if input, err = o.readHistory(cmd.Context(), client, cfg, filter); err != nil {
+		if input, err = o.readHistory(cmd.Context(), client, cfg, reports, filter); err != nil {
 			return err
 		}
 	}
@@ -136,7 +137,7 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		CreateObjects: o.createObjects,
 	})
 	header := o.newHeader("Undo", client.Config().Host)
-	header.Warnings = slices.Concat(input.problems.Messages(), input.warnings, warnOfAgents(cmd.Context(), client, plan))
+	header.Warnings = slices.Concat(input.problems.Messages(), input.warnings, warnOfAgents(cmd.Context(), client, plan, reports, reportsErr))
 	return o.confirmAndApply(cmd, plan, header, input.problems.Count)
 }
 
@@ -172,14 +173,13 @@ func (f *recordFilter) describeLeftOut() (warnings []string) {
 }
 
 // warnOfAgents returns a warning if running agents would remove again what the plan restores, or if that cannot be checked.
-func warnOfAgents(ctx context.Context, client *kube.Client, plan *undo.Plan) []string {
+func warnOfAgents(ctx context.Context, client *kube.Client, plan *undo.Plan, reports []*v1alpha1.SweepReport, reportsErr error) []string {
 	if plan.Count(undo.Pending) == 0 {
 		return nil
 	}
 	const remedy = "pause them first, or annotate the resource with " + document.KeepAnnotation + "=true"
-	reports, err := client.FindReports(ctx, "")
-	if err != nil {
-		return []string{fmt.Sprintf("cannot check whether agents would remove this again (%v); if any are running, %s", err, remedy)}
+	if reportsErr != nil {
+		return []string{fmt.Sprintf("cannot check whether agents would remove this again (%v); if any are running, %s", reportsErr, remedy)}
 	}
 	enforced := sets.New[string]()
 	for _, report := range reports {
@@ -241,7 +241,9 @@ func (o *undoOptions) readFile(cmd *cobra.Command, name string, selects func(*st
 	return input, nil
 }
 
-func (o *undoOptions) readHistory(ctx context.Context, client *kube.Client, cfg *config.Config, filter *recordFilter) (*undoInput, error) {
+func (o *undoOptions) readHistory(
+	ctx context.Context, client *kube.Client, cfg *config.Config, reports []*v1alpha1.SweepReport, filter *recordFilter,
+) (*undoInput, error) {
 	report := cfg.Report.Name
 	if report == "" {
 		return nil, usageErrorf("%s has an empty report.name, so its agents keep no history", o.configFile)
@@ -261,7 +263,6 @@ func (o *undoOptions) readHistory(ctx context.Context, client *kube.Client, cfg 
 		start := history.PrunedBefore.UTC().Format(time.RFC3339)
 		input.warnings = append(input.warnings, "the history is full, and begins only at "+start+"; earlier removals may be missing from it")
 	}
-	reports, _ := client.FindReports(ctx, "") // they only improve the message
 	for _, unknown := range o.findUnknownTargets(cfg, reports) {
 		input.warnings = append(input.warnings, unknown.String())
 	}

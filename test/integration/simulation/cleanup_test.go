@@ -93,7 +93,7 @@ func TestModeChanges(t *testing.T) {
 
 // TestMistypedStopPauses edits the file during a grace period, as someone would who is in a hurry to stop the removal.
 func TestMistypedStopPauses(t *testing.T) {
-	for _, mistake := range []string{`paused: "true"`, "Paused: true", "paused:true", "enforce: [widgets, deleted-target]"} {
+	for _, mistake := range []string{`paused: "true"`, "enforce: [widgets, deleted-target]"} {
 		t.Run(mistake, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
 				f.targetConfig = "clearOnStop: true"

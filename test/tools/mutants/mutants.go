@@ -815,7 +815,7 @@ var mutants = []mutant{
 	{"replay: a running agent gets its key back", simulation, "TestForgedClearHeals/sent_to_the_owner",
 		"agent/report/agents.go", " && now.Sub(s.received) < syncInterval", ""},
 	{"replay: an earlier confirmation adds no key", simulation, "TestEarlierConfirmationAddsNoKey",
-		"agent/report/agents.go", " && !stop.explains(m, in.now)", ""},
+		"agent/report/agents.go", " || stop.explains(m, in.now)", ""},
 	{"replay: an ordinary stop causes no question", simulation, "TestStoppingAgentsAreNotQuestioned",
 		"agent/report/agents.go", " || r.stopped[m.Name].explains(m, in.now)", ""},
 	{"replay: a running agent does not report NoAgents", simulation, "TestForgedClearHeals/for_all_agents",
