@@ -94,8 +94,7 @@ func TestInstallationGuide(t *testing.T) {
 	c := useCluster(t)
 	r := &reader{T: t, cluster: c, dir: t.TempDir()}
 	runCommand(t, exec.Command("cp", "-R", "--parents", "deploy/chart", r.dir))
-	uninstallSteps := r.blocks(uninstallGuide, "Uninstall")
-	uninstall, deleteHistory := uninstallSteps[0].Text, uninstallSteps[1].Text
+	uninstall, deleteHistory := r.blocks(uninstallGuide, "Uninstall")[0].Text, r.blocks(uninstallGuide, "Delete the history")[0].Text
 	c.installed = false // the next test reinstalls the chart
 	r.run(uninstall + deleteHistory)
 
