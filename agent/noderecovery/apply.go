@@ -186,6 +186,8 @@ func (r *run) writeNode(ctx context.Context, node *NodeView, v verdict.Verdict) 
 		return err
 	}
 
+	ctx, cancel := kube.ReadBackContext(ctx)
+	defer cancel()
 	var applied bool
 	if v == Prune {
 		applied = r.client.IsDeleted(ctx, nodeRef(node.Name), types.UID(node.UID))

@@ -26,7 +26,7 @@ var stateHelp = HelpSection{
 		{
 			Name:    "ConfigurationRejected",
 			Meaning: "An agent rejected a configuration change, and is paused until the file is valid again.",
-			Advice:  "Run `unstale validate FILE`.",
+			Advice:  "Fix the errors that `unstale validate FILE` lists. For the chart's ConfigMap, write `configmap:NAMESPACE/NAME` as FILE.",
 		},
 		{
 			Name:    "NotSwept",

@@ -213,6 +213,8 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 
 // isRemoved reports whether a new read shows the effect of a patch that removes the nodes' entries.
 func (s *Store) isRemoved(ctx context.Context, before *document.Resource, nodes []string) bool {
+	ctx, cancel := kube.ReadBackContext(ctx)
+	defer cancel()
 	after, err := s.getResource(ctx, before.NamespacedName)
 	if kube.IsNotFound(err) {
 		return before.IsDeletedBy(s.target.Paths, before.EntriesOf(nodes))

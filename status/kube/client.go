@@ -282,6 +282,15 @@ func (c *Client) Delete(ctx context.Context, ref Ref, uid types.UID, resourceVer
 	return err
 }
 
+// ReadBackContext returns the context for a read that finds out whether a write was applied. If ctx is done, because a pause or a
+// shutdown has interrupted that write, the read still gets CheckTimeout.
+func ReadBackContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	if ctx.Err() == nil {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(context.WithoutCancel(ctx), deadline.Of(CheckTimeout))
+}
+
 // IsDeleted reports whether a read shows that the object with the given UID is gone, replaced or terminating. It is false
 // if the read fails.
 func (c *Client) IsDeleted(ctx context.Context, ref Ref, uid types.UID) bool {

@@ -169,8 +169,12 @@ func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Ite
 	deleteCtx, cancel := context.WithTimeout(ctx, deadline.Of(timeout))
 	defer cancel()
 	err = s.client.Delete(deleteCtx, ref, obj.UID, obj.ResourceVersion)
-	if kube.IsAmbiguous(err) && s.client.IsDeleted(ctx, ref, obj.UID) {
-		err = nil // only the response was lost
+	if kube.IsAmbiguous(err) {
+		readCtx, cancel := kube.ReadBackContext(ctx)
+		defer cancel()
+		if s.client.IsDeleted(readCtx, ref, obj.UID) {
+			err = nil // only the response was lost
+		}
 	}
 	s.undo.Commit(err, batch.Reason, records...)
 	if err != nil {

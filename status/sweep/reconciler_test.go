@@ -340,6 +340,27 @@ func TestHistoryGetsPossibleRemovals(t *testing.T) {
 	})
 }
 
+// TestInterruptedWriteIsReadBack cancels a reconcile while it waits for the response to its write, as a pause or a shutdown does.
+func TestInterruptedWriteIsReadBack(t *testing.T) {
+	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "gone"), func(f *fixture) {
+		history := &fakeHistory{}
+		f.opts.Undo.History = history
+		ctx, cancel := context.WithCancel(f.Context())
+		defer cancel()
+		f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+			if r.Method == http.MethodGet {
+				return nil
+			}
+			return &apiserver.Fault{After: func(*http.Request, int) { cancel() }, DropResponse: true}
+		})
+		f.start()
+		f.expireGracePeriod()
+		result := f.reconcileAll(ctx)
+		expectEqual(f, "removed", result.Report.Removed(), 1)
+		framework.Equal(f, history.removed, []string{"gone"})
+	})
+}
+
 // TestClearNodes verifies that ClearNodes removes the items of the given nodes even though their Nodes exist, unless the
 // filter or the keep annotation prevents it.
 func TestClearNodes(t *testing.T) {

@@ -141,13 +141,13 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 			reported = append(reported, report.Target)
 		}
 	}
-	switch paused := pausedReports(c.freshReports()); {
-	case c.cfg.Paused:
-		c.addWarning(fmt.Errorf("%s is paused, so removals were stopped on purpose; with this configuration, agents and --yes remove nothing", c.opts.configFile))
-	case len(paused) > 0:
+	if paused := pausedReports(c.freshReports()); len(paused) > 0 && !c.cfg.Paused {
 		c.addWarning(fmt.Errorf("agents of SweepReport %s are paused, so someone may have stopped removals on purpose; that does not stop a sweep",
 			strings.Join(paused, ", ")))
-	case len(reported) > 0:
+	}
+	if c.cfg.Paused {
+		c.addWarning(fmt.Errorf("%s is paused, so removals were stopped on purpose; with this configuration, agents and --yes remove nothing", c.opts.configFile))
+	} else if len(reported) > 0 {
 		c.addWarning(fmt.Errorf("agents and --yes remove nothing from %s; to change that, add the preset or the target to enforce", strings.Join(reported, ", ")))
 	}
 

@@ -105,6 +105,13 @@ func TestStatus(t *testing.T) {
 			t.Errorf("got with -o wide:\n%s", text)
 		}
 	})
+	t.Run("a rejected configuration has a next step", func(t *testing.T) {
+		report := newDegradedReport(now)
+		report.Status.Conditions[0].Reason = string(v1alpha1.ConfigurationRejected)
+		if text := render(NewStatus(header, report, now), 200); !strings.Contains(text, "unstale validate") {
+			t.Errorf("got:\n%s", text)
+		}
+	})
 	t.Run("a pause is claimed only once all agents have applied it", func(t *testing.T) {
 		for _, test := range []struct {
 			mode  status.Mode

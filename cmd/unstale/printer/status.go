@@ -156,7 +156,7 @@ func (s *Status) WriteText(out *Buffer) {
 		out.Printf("Not installed: %s. For details, use -o wide.\n", joinNames(notInstalled))
 	}
 	writeHints(out, s.Hints)
-	if s.Reason == v1alpha1.AgentsUnreachable {
+	if s.Reason == v1alpha1.AgentsUnreachable || s.Reason == v1alpha1.ConfigurationRejected {
 		out.Printf("\n")
 		out.fillFrom(0, 0, "Next step: "+verdict.LookupHelp(string(s.Reason)).Advice, out.Width)
 	}
