@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -141,7 +142,7 @@ func New(opts Options) (*Agent, error) {
 		started:   time.Now(),
 		phase:     "starting",
 	}
-	a.config.Store(&appliedConfig{Config: cfg, targets: cfg.StatusTargets(), modes: cfg.Modes()})
+	a.config.Store(newAppliedConfig(cfg))
 	a.history = undo.NewHistory(undo.HistoryOptions{
 		Client: client,
 		Agent:  opts.Node,
@@ -166,6 +167,15 @@ func (a *Agent) Run(ctx context.Context) error {
 		a.log.Error("agent failed", zap.Error(err))
 	}
 	return errors.Join(err, a.shutdown(stages))
+}
+
+// Handler serves the debug endpoint and /metrics together, without authentication. It is for a process that runs agents
+// without sockets, such as a simulation.
+func (a *Agent) Handler() http.Handler {
+	mux := http.NewServeMux()
+	mux.Handle("/", server.NewHandler(a.view()))
+	mux.Handle("/metrics", a.metrics.Handler())
+	return mux
 }
 
 // start starts the components in dependency order. It blocks until the API server has responded and gossip is ready, and
@@ -198,6 +208,7 @@ func (a *Agent) start(ctx context.Context, stages *shutdownStages) error {
 	}
 	// Advertise the first configuration before joining. applyConfig then has no metadata change to broadcast.
 	a.cluster.SetConfig(cfg.Hash(), 1, false, cfg.Paused)
+	a.cluster.SetKernelState(cfg.initialKernelState())
 	a.events = telemetry.StartEvents(stages.base.ctx, a.client, a.opts.Node, a.log.Named("events"))
 	a.buildComponents(cfg.Gossip)
 
@@ -262,6 +273,7 @@ func (a *Agent) buildComponents(cfg config.Gossip) {
 		Elector:   a.elector,
 		Settings:  func() report.Settings { return a.config.Load().reportSettings() },
 		Tracker:   a.tracker,
+		Result:    a.recorder.Status,
 		IsRunning: func(ctx context.Context, name string) bool { return selfcleanup.IsRunning(ctx, a.cluster, name) },
 		Logger:    a.log.Named("report"),
 	})
@@ -284,6 +296,7 @@ func (a *Agent) buildComponents(cfg config.Gossip) {
 	a.metrics.RegisterSources(telemetry.Sources{
 		Eligible: func() bool { return a.elector.State().Ineligible == "" },
 		Active:   func() bool { return a.elector.State().IsActive },
+		Health:   a.reporter.Health,
 		Gossip:   a.cluster.Stats,
 		Kept: func() map[kernel.KeptKey]int {
 			if cleaner := a.config.Load().kernel; cleaner != nil {

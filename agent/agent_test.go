@@ -186,6 +186,7 @@ func TestConcurrentOwners(t *testing.T) {
 // ineligible agent stays ready, or a partition could change which side is the majority.
 func TestReadiness(t *testing.T) {
 	f := newFixture(t, fastConfig)
+	f.createReport()
 	a := f.newAgent(f.createNode())
 	a.debugAddress = a.ip + ":9810"
 	f.createWidget("shared", a.name)
@@ -205,7 +206,7 @@ func TestReadiness(t *testing.T) {
 	a.start()
 	waitForProbe(http.StatusServiceUnavailable)
 	showsHealth := func(health v1alpha1.Health) bool {
-		return strings.Contains(serveGet(t, newDebugHandler(a.agent), "/"), ">"+string(health)+"</dd>")
+		return strings.Contains(serveGet(t, a.agent.Handler(), "/"), ">"+string(health)+"</dd>")
 	}
 	framework.Equal(t, showsHealth(v1alpha1.Unknown), true)
 	a.proxy.SetFault(nil)
@@ -215,7 +216,7 @@ func TestReadiness(t *testing.T) {
 	// The agent becomes ineligible, and rejects a configuration.
 	a.proxy.SetFault(apiserver.OnEach(forbidden))
 	f.waitFor("an ineligible agent", func() bool { return !a.agent.status().Eligible })
-	framework.Equal(t, showsHealth(v1alpha1.Degraded), true)
+	framework.Equal(t, strings.Contains(serveGet(t, a.agent.Handler(), "/"), "this agent is ineligible"), true)
 	a.writeConfig("enforce: [typo]")
 	isRejection := func(c server.Condition) bool { return c.Name == server.ConfigurationCondition }
 	f.waitFor("both problems", func() bool {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/unstale/unstale/agent/server"
-	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
@@ -38,34 +37,21 @@ func (a *Agent) conditions() []server.Condition {
 	a.mu.Unlock()
 
 	conditions := []server.Condition{{Name: "started", OK: phase == phaseRunning, Message: phase}}
-	if phase != phaseRunning {
-		conditions[0].State = v1alpha1.Pending
-	} else if state := a.elector.State(); state.Ineligible != "" {
-		condition := server.Condition{
-			Name:    "election",
-			OK:      true,
-			Message: "this agent is ineligible: " + state.Ineligible,
-			State:   v1alpha1.Unavailable,
+	warn := func(name, message string) {
+		conditions = append(conditions, server.Condition{Name: name, OK: true, Message: message})
+	}
+	if phase == phaseRunning {
+		if state := a.elector.State(); state.Ineligible != "" {
+			warn("election", "this agent is ineligible: "+state.Ineligible)
+		} else if len(state.Unreachable) > 0 {
+			warn("gossip", fmt.Sprintf("cannot reach %d of the expected agents", len(state.Unreachable)))
 		}
-		if state.Minority {
-			condition.State = v1alpha1.AgentsUnreachable
+		if err := a.reporter.Err(); err != nil {
+			warn("report", "this agent cannot update the SweepReport: "+err.Error())
 		}
-		conditions = append(conditions, condition)
-	} else if len(state.Unreachable) > 0 {
-		conditions = append(conditions, server.Condition{
-			Name:    "gossip",
-			OK:      true,
-			Message: fmt.Sprintf("cannot reach %d of the expected agents", len(state.Unreachable)),
-			State:   v1alpha1.AgentsUnreachable,
-		})
 	}
 	if configErr != nil {
-		conditions = append(conditions, server.Condition{
-			Name:    server.ConfigurationCondition,
-			OK:      true,
-			Message: "this agent is paused until its configuration file is valid: " + configErr.Error(),
-			State:   v1alpha1.ConfigurationRejected,
-		})
+		warn(server.ConfigurationCondition, "this agent is paused until its configuration file is valid: "+configErr.Error())
 	}
 	return conditions
 }

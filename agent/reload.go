@@ -27,11 +27,16 @@ const defaultReloadInterval = 5 * time.Second
 // appliedConfig is a configuration and the values derived from it. It is immutable.
 type appliedConfig struct {
 	*config.Config
-	targets []status.Target
-	modes   map[string]status.Mode
+	targets  []status.Target
+	modes    map[string]status.Mode
+	enforced map[string][]string // see config.Config.EnforcedTargets
 	// generation and kernel are zero until the first configuration is applied.
 	generation int64
 	kernel     *kernel.Cleaner
+}
+
+func newAppliedConfig(cfg *config.Config) *appliedConfig {
+	return &appliedConfig{Config: cfg, targets: cfg.StatusTargets(), modes: cfg.Modes(), enforced: cfg.EnforcedTargets(runtime.GOOS)}
 }
 
 // isApplied reports whether the agent has finished starting and has applied this configuration. Until then, components
@@ -61,6 +66,9 @@ func (c *appliedConfig) reportSettings() report.Settings {
 		Paused:        c.Paused,
 		Modes:         c.modes,
 		Targets:       c.targetNames(),
+		LinuxTables:   c.Kernel.TargetNames("linux"),
+		WindowsTables: c.Kernel.TargetNames("windows"),
+		Enforced:      c.enforced,
 		SweepInterval: c.SweepInterval.Duration,
 	}
 }
@@ -83,6 +91,7 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 
 		components := newStage(ctx)
 		components.start(cfg.kernel.Run)
+		components.start(func(ctx context.Context) { a.publishKernelState(ctx, cfg) })
 		components.start(func(ctx context.Context) {
 			watchesNodes := func(state *election.State) bool { return state.WatchesNodes }
 			a.elector.RunWhile(ctx, watchesNodes, func(ctx context.Context) { a.runController(ctx, cfg) })
@@ -102,14 +111,14 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 
 // applyConfig publishes a configuration, and marks the agent as started. No configuration's components may be running.
 func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
-	previous, modes := a.config.Load(), next.Modes()
+	previous, cfg := a.config.Load(), newAppliedConfig(next)
 	cleaner, err := kernel.New(kernel.Options{
 		API:       a.opts.API,
 		Client:    a.client,
 		UserAgent: a.opts.UserAgent,
 		Node:      a.opts.Node,
 		Config:    next.Kernel,
-		Modes:     modes,
+		Modes:     cfg.modes,
 		Metrics:   a.metrics.Kernel,
 		Events:    a.events,
 		Log:       a.auditLog.Named("kernel"),
@@ -123,16 +132,11 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 		a.recorder.SetStatus(name, nil)
 	}
 
-	cfg := &appliedConfig{
-		Config:     next,
-		targets:    next.StatusTargets(),
-		modes:      modes,
-		generation: previous.generation + 1,
-		kernel:     cleaner,
-	}
+	cfg.generation, cfg.kernel = previous.generation+1, cleaner
 	targetNames := cfg.targetNames()
 	a.config.Store(cfg)
-	a.metrics.SetConfig(targetNames, cfg.Kernel.TargetNames(runtime.GOOS), cfg.modes, cfg.Paused, cfg.SweepInterval.Duration)
+	a.metrics.SetConfig(targetNames, cfg.Kernel.TargetNames(runtime.GOOS), cfg.modes, cfg.Paused)
+	a.cluster.SetKernelState(cfg.initialKernelState())
 	a.publishConfig()
 	a.setPhase(phaseRunning)
 

@@ -28,6 +28,7 @@ func (a *Agent) view() *server.View {
 		Node:        a.opts.Node,
 		Decisions:   a.decisions,
 		Conditions:  a.conditions,
+		Health:      a.health,
 		Status:      a.status,
 		Owners:      a.owners,
 		Targets:     a.targets,
@@ -40,6 +41,17 @@ func (a *Agent) view() *server.View {
 			return server.ConvertMembers(a.cluster.Members(), a.cluster.Departures())
 		},
 	}
+}
+
+// health returns the verdict in the SweepReport.
+func (a *Agent) health() (v1alpha1.State, string) {
+	switch cfg := a.config.Load(); {
+	case !cfg.isApplied():
+		return v1alpha1.Pending, "this agent has not read the SweepReport yet"
+	case cfg.Report.Name == "":
+		return v1alpha1.NoAgents, "report.name is empty, so the agents do not report their health"
+	}
+	return a.reporter.Get(context.Background()).State(time.Now())
 }
 
 func (a *Agent) status() server.Status {
@@ -163,7 +175,7 @@ func (a *Agent) targets() []server.Target {
 		name := targets[i].Target
 		targets[i].Owners = sets.List(sets.New(owners[name]...))
 		targets[i].SetResults(a.opts.Node, a.recorder.Status(name), reported)
-		// The SweepReport lags behind, may not exist, and omits kernel tables.
+		// The SweepReport lags behind, may not exist, and does not count the removals from kernel tables.
 		targets[i].Removed = max(targets[i].Removed, a.metrics.Removed(name))
 		if targets[i].Kind == kernel.Kind {
 			cfg.kernel.AddEarlierSweeps(&targets[i].TargetReport)

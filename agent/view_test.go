@@ -25,11 +25,7 @@ import (
 // getDebug returns the body of the response to /debug/<path>.
 func getDebug(t *testing.T, a *Agent, path string) string {
 	t.Helper()
-	return serveGet(t, newDebugHandler(a), "/debug/"+path)
-}
-
-func newDebugHandler(a *Agent) http.Handler {
-	return server.NewHandler(a.view())
+	return serveGet(t, a.Handler(), "/debug/"+path)
 }
 
 // serveGet returns the body of the handler's response to a GET, and fails the test unless the status is 200.
@@ -59,7 +55,7 @@ func TestDebugEndpoint(t *testing.T) {
 	for _, a := range f.agents {
 		a.start()
 		// Handlers must also work during startup and shutdown.
-		handler := newDebugHandler(a.agent)
+		handler := a.agent.Handler()
 		getAll := func() {
 			for _, path := range []string{"status", "members", "owners", "targets", "released-ips", "config"} {
 				serveGet(t, handler, "/debug/"+path)

@@ -21,7 +21,10 @@ type dashboard struct {
 		Title   string
 		Type    string
 		GridPos struct{ X, Y, W, H int }
-		Targets []struct{ Expr, LegendFormat string }
+		Targets []struct {
+			Expr, LegendFormat string
+			Instant, Range     bool
+		}
 	}
 	Templating struct {
 		List []struct {
@@ -65,6 +68,18 @@ func TestDashboardLayout(t *testing.T) {
 					t.Fatalf("panels %q and %q overlap", other, panel.Title)
 				}
 				panelAt[cell{x: x, y: y}] = panel.Title
+			}
+		}
+	}
+}
+
+// TestTilesShowCurrentValues verifies that the tiles use instant queries. A range query would show the last value in the
+// dashboard's range, even if its series ended hours ago.
+func TestTilesShowCurrentValues(t *testing.T) {
+	for _, panel := range readDashboard(t).Panels {
+		for _, target := range panel.Targets {
+			if isTile := panel.Type == "stat"; isTile != (target.Instant && !target.Range) {
+				t.Errorf("the %s panel %q has the wrong type of query", panel.Type, panel.Title)
 			}
 		}
 	}
@@ -124,7 +139,10 @@ func readAlertExpressions(t *testing.T) []expression {
 	var all []expression
 	for _, rule := range alerts.Groups[0].Rules {
 		annotations := slices.Collect(maps.Values(rule.Annotations))
-		all = append(all, expression{source: "alert " + rule.Alert, query: rule.Expr, template: strings.Join(annotations, " ")})
+		query, filter, _ := strings.Cut(rule.Expr, "and on ") // the metric of a filter needs no label of the result
+		all = append(all,
+			expression{source: "alert " + rule.Alert, query: query, template: strings.Join(annotations, " ")},
+			expression{source: "alert " + rule.Alert, query: filter})
 	}
 	return all
 }

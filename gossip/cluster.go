@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -86,7 +87,8 @@ func New(cfg Config) (*Cluster, error) {
 		pending:  make(map[uint64]pendingRequest),
 		lastID:   rand.Uint64(), // avoids matching responses meant for a previous process on this node
 		meta: Metadata{
-			Role: cfg.Role,
+			Role:    cfg.Role,
+			Windows: runtime.GOOS == "windows",
 			// Metadata.encode truncates the version. Truncate it here too, because runAnnouncer waits until the
 			// decoded metadata equals c.meta.
 			Version:     truncate(cfg.Version, maxVersionSize),
@@ -305,6 +307,11 @@ func (c *Cluster) SetConfig(hash [6]byte, generation uint32, rejected, paused bo
 		m.ConfigGeneration = generation
 		m.ConfigRejected, m.ConfigPaused = rejected, paused
 	})
+}
+
+// SetKernelState advertises the results of this member's kernel tables. The initial value is KernelOK.
+func (c *Cluster) SetKernelState(state KernelState) {
+	c.updateMetadata(func(m *Metadata) { m.Kernel = state })
 }
 
 func (c *Cluster) updateMetadata(mutate func(*Metadata)) {

@@ -28,6 +28,17 @@ func (r Role) String() string {
 	return "unknown"
 }
 
+// KernelState sums up the results of a member's kernel tables.
+type KernelState byte
+
+// Kernel states. They fit in two bits.
+const (
+	KernelOK           KernelState = iota // all tables work, or none is configured
+	KernelPending                         // a table has no result yet
+	KernelNotInstalled                    // no table fails, but an enforced one does not exist
+	KernelFailing
+)
+
 // Member is the local view of an agent in the cluster.
 type Member struct {
 	Name    string // node name
@@ -46,6 +57,8 @@ type Metadata struct {
 	ConfigGeneration uint32
 	ConfigRejected   bool
 	ConfigPaused     bool
+	Kernel           KernelState
+	Windows          bool // whether the member runs on Windows, which has other kernel tables
 	// KeySet is the member's Keys.Hash, or 0 if it has no key file.
 	KeySet uint32
 	// Incarnation identifies the process by its start time, in Unix nanoseconds on its own clock.
@@ -88,11 +101,17 @@ const (
 	flagEligible       = 1 << 0
 	flagConfigRejected = 1 << 1
 	flagConfigPaused   = 1 << 2
+	flagWindows        = 1 << 3
+	kernelStateShift   = 4
+	kernelStateMask    = 0b11 << kernelStateShift
 )
 
 // encode truncates Version to fit MaxMetadataSize.
 func (m Metadata) encode() []byte {
-	var flags byte
+	flags := byte(m.Kernel) << kernelStateShift
+	if m.Windows {
+		flags |= flagWindows
+	}
 	if m.Eligible {
 		flags |= flagEligible
 	}
@@ -142,6 +161,8 @@ func decodeMetadata(data []byte) (Metadata, error) {
 		Eligible:         flags&flagEligible != 0,
 		ConfigRejected:   flags&flagConfigRejected != 0,
 		ConfigPaused:     flags&flagConfigPaused != 0,
+		Kernel:           KernelState(flags & kernelStateMask >> kernelStateShift),
+		Windows:          flags&flagWindows != 0,
 		KeySet:           binary.BigEndian.Uint32(data[offsetKeySet:]),
 		Incarnation:      binary.BigEndian.Uint64(data[offsetIncarnation:]),
 		ConfigHash:       [6]byte(data[offsetConfigHash:]),

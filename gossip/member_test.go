@@ -19,6 +19,8 @@ func TestMetadata(t *testing.T) {
 		metadata Metadata
 	}{
 		{name: "only a role", metadata: Metadata{Role: RoleAgent}},
+		{name: "pending tables", metadata: Metadata{Role: RoleAgent, Kernel: KernelPending}},
+		{name: "missing tables", metadata: Metadata{Role: RoleAgent, Kernel: KernelNotInstalled}},
 		{
 			name: "all fields, with large values",
 			metadata: Metadata{
@@ -29,6 +31,8 @@ func TestMetadata(t *testing.T) {
 				Version:          "v1.2.3",
 				ConfigRejected:   true,
 				ConfigPaused:     true,
+				Kernel:           KernelFailing,
+				Windows:          true,
 				ConfigHash:       [6]byte{1, 2, 3, 4, 5, 6},
 				ConfigGeneration: math.MaxUint32,
 			},
@@ -64,7 +68,7 @@ func TestMetadata(t *testing.T) {
 func TestGoldenMetadata(t *testing.T) {
 	// Parts of the wire format, in hex.
 	const (
-		currentPrefix = "01000103" // format 1.0, RoleAgent, both known flags
+		currentPrefix = "01000103" // format 1.0, RoleAgent, the first two flags
 		newerPrefix   = "01010983" // format 1.1, the unknown role 9, and the unknown flag 0x80 as well
 		// The key set, incarnation, configuration hash and generation.
 		fixedFields = "01020304" + "1122334455667788" + "aabbccddeeff" + "00000007"

@@ -32,6 +32,20 @@ func (c *Config) Modes() map[string]status.Mode {
 	return modes
 }
 
+// EnforcedTargets maps each name in enforce to the targets that it stands for on the given GOOS, even during a pause. It
+// omits the names that have only tables of another OS.
+func (c *Config) EnforcedTargets(goos string) map[string][]string {
+	local := sets.New(c.TargetNames()...).Insert(c.Kernel.TargetNames(goos)...)
+	choices := c.enforceChoices()
+	enforced := map[string][]string{}
+	for _, name := range c.Enforce {
+		if targets := choices[name].Intersection(local); targets.Len() > 0 {
+			enforced[name] = sets.List(targets)
+		}
+	}
+	return enforced
+}
+
 func (c *Config) allTargetNames() []string {
 	return slices.Concat(c.TargetNames(), c.Kernel.TargetNames("linux"), c.Kernel.TargetNames("windows"))
 }

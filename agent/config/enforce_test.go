@@ -67,6 +67,12 @@ func TestEnforce(t *testing.T) {
 	}
 }
 
+func TestEnforcedTargets(t *testing.T) {
+	cfg := mustParse(t, "enforce: [kubernetes, conntrack, hns]"+enforceTargets)
+	framework.Equal(t, cfg.EnforcedTargets("linux"), map[string][]string{"kubernetes": {"node-leases"}, "conntrack": {"conntrack"}})
+	framework.Equal(t, cfg.EnforcedTargets("windows"), map[string][]string{"kubernetes": {"node-leases"}, "hns": {"hns"}})
+}
+
 // TestEnforceMistakes verifies that no mistake in what may be removed is ignored, and that each error says what to write.
 func TestEnforceMistakes(t *testing.T) {
 	const (

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/sleep"
@@ -143,6 +144,10 @@ func (e *Elector) Ranking() (active, others []string) {
 func (e *Elector) VerifiedMembers() []*gossip.Member {
 	return e.checker.roster.Load().verify(e.opts.Cluster.Members())
 }
+
+// NotServing returns the nodes whose agent pods are not ready according to the last roster, which only elected agents
+// keep up to date. The caller must not modify the result.
+func (e *Elector) NotServing() sets.Set[string] { return e.checker.roster.Load().NotServing }
 
 // Recheck requests an early eligibility check, for example after a request has failed. It never blocks.
 func (e *Elector) Recheck() { e.checker.requested.Store(true) }

@@ -242,9 +242,10 @@ func (c *checker) describe(state *State, members []*gossip.Member, settled bool)
 		c.missingSince[name] = cmp.Or(wasMissingSince[name], now)
 		if isolated || now.Sub(c.missingSince[name]) >= unreachableAfter {
 			state.Unreachable = append(state.Unreachable, name)
+		} else if !departed.Has(name) {
+			state.AwaitsAgents = true
 		}
 	}
-	state.AwaitsAgents = !departed.IsSuperset(missing)
 
 	// The first agent of an installation is briefly the only expected one. It waits longer for pods that are starting.
 	if isolated && c.opts.VerifyMembers {

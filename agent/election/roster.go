@@ -33,6 +33,8 @@ type Roster struct {
 	// Expected holds the agents that should be reachable, each as a node name or as IP:port. If it is empty, no agent is
 	// in a minority.
 	Expected sets.Set[string]
+	// NotServing holds the nodes that have an agent pod, but none that is ready.
+	NotServing sets.Set[string]
 }
 
 // RosterFunc loads the Roster.
@@ -64,7 +66,7 @@ func (r *Roster) missingAgents(members []*gossip.Member) (missing sets.Set[strin
 // ServiceRoster returns a RosterFunc that reads the EndpointSlices of the agents' Service.
 func ServiceRoster(client *kube.Client, service types.NamespacedName) RosterFunc {
 	return func(ctx context.Context) (Roster, error) {
-		roster := Roster{Endpoints: sets.New[Endpoint](), Expected: sets.New[string]()}
+		roster := Roster{Endpoints: sets.New[Endpoint](), Expected: sets.New[string](), NotServing: sets.New[string]()}
 		err := eachSlice(ctx, client, service, 0, func(slice *discoveryv1.EndpointSlice) error {
 			for _, endpoint := range slice.Endpoints {
 				if endpoint.NodeName == nil {
@@ -75,10 +77,13 @@ func ServiceRoster(client *kube.Client, service types.NamespacedName) RosterFunc
 				}
 				if isServing(endpoint.Conditions) {
 					roster.Expected.Insert(*endpoint.NodeName)
+				} else {
+					roster.NotServing.Insert(*endpoint.NodeName)
 				}
 			}
 			return nil
 		})
+		roster.NotServing = roster.NotServing.Difference(roster.Expected) // a node has two pods while one replaces the other
 		return roster, err
 	}
 }

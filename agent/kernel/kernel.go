@@ -79,8 +79,8 @@ func New(options Options) (*Cleaner, error) {
 	return c, err
 }
 
-// Run scrubs the tables until ctx is canceled, then saves the journal. Startup errors are logged and retried with
-// exponential backoff. Run returns immediately if Config is nil.
+// Run scrubs the tables until ctx is canceled, then saves the journal. A startup error is reported as the result of
+// each table, and retried with exponential backoff. Run returns immediately if Config is nil.
 func (c *Cleaner) Run(ctx context.Context) {
 	if c.Config == nil {
 		return
@@ -97,6 +97,11 @@ func (c *Cleaner) Run(ctx context.Context) {
 			return
 		}
 		c.Log.Error("failed to start kernel table cleanup; retrying", zap.Error(err))
+		var reports []scrub.TargetReport
+		for _, name := range c.Config.TargetNames(runtime.GOOS) {
+			reports = append(reports, scrub.TargetReport{Target: name, State: status.Unavailable, Message: err.Error(), Partial: true})
+		}
+		c.OnReports(reports, 0)
 		_ = sleep.For(ctx, delay)
 	}
 }

@@ -18,11 +18,7 @@ func NodeRules() []kube.Rule {
 func Rules(o *Options) []kube.Rule {
 	var rules []kube.Rule
 	if o.Mode == status.Enforce {
-		verbs := []string{"patch"} // needed to remove the taint even if tainting is disabled
-		if o.Policy.PruneAfter > 0 {
-			verbs = append(verbs, "delete")
-		}
-		rules = append(rules, kube.Allow("", "", "nodes", verbs...))
+		rules = append(rules, kube.Allow("", "", "nodes", o.Policy.writeVerbs()...))
 	}
 	if !o.Policy.enablesRecovery() {
 		return rules
@@ -44,4 +40,13 @@ func Rules(o *Options) []kube.Rule {
 		}
 	}
 	return rules
+}
+
+// writeVerbs returns the verbs for Nodes that enforcing the policy needs.
+func (p *Policy) writeVerbs() []string {
+	verbs := []string{"patch"} // needed to remove the taint even if tainting is disabled
+	if p.PruneAfter > 0 {
+		verbs = append(verbs, "delete")
+	}
+	return verbs
 }

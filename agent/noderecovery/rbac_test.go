@@ -64,6 +64,28 @@ func TestRecoveryRules(t *testing.T) {
 	}
 }
 
+// TestMissingPermissionShowsBeforeAnOutage runs a pruner that may taint Nodes, but not delete them, while all Nodes are Ready.
+func TestMissingPermissionShowsBeforeAnOutage(t *testing.T) {
+	f := newFixture(t)
+	f.enableTaintAndPruneAfter(5 * time.Minute)
+	rules := []rbacv1.PolicyRule{
+		kube.Allow("", "", "nodes", "get", "list", "patch").PolicyRule,
+		{APIGroups: []string{v1alpha1.SweepReports.Group}, Resources: []string{"*"}, Verbs: []string{"get", "patch"}},
+	}
+	f.user = apiserver.Unique("pruner")
+	f.server.Grant(t, f.user, rules...)
+	f.restart()
+	if report := f.advance(time.Second); report.State != status.Forbidden || !strings.Contains(report.Message, `verbs: ["delete"]`) {
+		t.Errorf("got state %s (%s), want Forbidden with the missing rule", report.State, report.Message)
+	}
+
+	f.options.Mode = status.Report
+	f.restart()
+	if report := f.advance(time.Second); report.State != status.OK {
+		t.Errorf("got state %s (%s) in Report mode, want OK", report.State, report.Message)
+	}
+}
+
 // TestRulesAreMinimal verifies that Rules returns only the rules that the options require. A case without a want field
 // expects no rules.
 func TestRulesAreMinimal(t *testing.T) {

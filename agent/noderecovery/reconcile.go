@@ -74,6 +74,9 @@ func (r *run) reconcileNodes(ctx context.Context) status.TargetReport {
 	if r.Policy.enablesRecovery() && r.report.State == status.OK { // after the actions, whose evidence it must not age
 		r.checkReadyNode(ctx)
 	}
+	if r.enforces() && r.report.State == status.OK {
+		r.checkAccess(ctx)
+	}
 	if !r.dryRun {
 		r.describeNodes()
 	}

@@ -85,6 +85,7 @@ type Recovery struct {
 	summary       clusterSummary // of the last list
 	watched       []string       // names of Nodes whose Leases are polled
 	lastChecked   string         // name of the last Ready Node that passed checkReadyNode
+	hadAccess     bool           // result of the last checkAccess
 	lastList      time.Time      // start of the last list
 	lastReconcile time.Time      // end of the last reconcile
 	listDeadline  time.Time      // time by which the next list is due

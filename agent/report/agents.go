@@ -31,6 +31,13 @@ const (
 	clearRetryDelay = time.Second
 )
 
+// kernelStates has the values of AgentStatus.KernelState.
+var kernelStates = map[gossip.KernelState]v1alpha1.State{
+	gossip.KernelPending:      v1alpha1.Pending,
+	gossip.KernelNotInstalled: v1alpha1.NotInstalled,
+	gossip.KernelFailing:      v1alpha1.Unavailable,
+}
+
 // stopRequest records that a member's key was cleared on request. The request may have been forged.
 type stopRequest struct {
 	incarnation uint64
@@ -68,7 +75,7 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 		for node := range incarnations {
 			delete(s.Nodes, node)
 		}
-		if hadAgents && len(s.Nodes) == 0 && !r.hasSuccessor(ctx) {
+		if hadAgents && len(s.RunningAgents()) == 0 && !r.hasSuccessor(ctx) {
 			setReady(s, v1alpha1.NoAgents, "all agents have shut down")
 		}
 	}
@@ -179,10 +186,11 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 		_, hasKey := s.Nodes[m.Name]
 		if hasKey || in.running.Has(m.Name) {
 			agents[m.Name] = v1alpha1.AgentStatus{
-				ConfigHash: hex.EncodeToString(m.ConfigHash[:]),
-				Generation: int64(m.ConfigGeneration),
-				Applied:    !m.ConfigRejected,
-				Paused:     m.ConfigPaused,
+				ConfigHash:  hex.EncodeToString(m.ConfigHash[:]),
+				Generation:  int64(m.ConfigGeneration),
+				Applied:     !m.ConfigRejected,
+				Paused:      m.ConfigPaused,
+				KernelState: kernelStates[m.Kernel],
 			}
 		}
 	}

@@ -1,6 +1,7 @@
 package report
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -8,15 +9,30 @@ import (
 
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
 )
 
-// overallState returns the most severe state of the agents and targets. isReporter is true if this agent sends the
-// report's heartbeat. previous and previousMessage are from before this update.
+// nodeProblems describes the keys of SweepReportStatus.NodesByState that are faults.
+var nodeProblems = []struct {
+	state   v1alpha1.State
+	message string
+}{
+	{v1alpha1.AgentsUnreachable, "gossip cannot reach the agents on: "},
+	{v1alpha1.Unavailable, "kernel scrubbing fails on: "},
+	{v1alpha1.NotSwept, "no agent scrubs the kernel tables of the Ready Nodes: "},
+	{v1alpha1.ConfigurationRejected, "an invalid configuration file has paused the agents on: "},
+}
+
+// overallState decides the health of the agents, which everything else only displays. The state is OK only if every
+// configured job was recently seen to work, and the message names each cause of any other. isReporter is true if this agent
+// sends the report's heartbeat. previous and previousMessage are from before this update.
 func overallState(
-	s *v1alpha1.SweepReportStatus, in *syncInput, isReporter bool, previous v1alpha1.State, previousMessage string,
+	report *v1alpha1.SweepReport, in *syncInput, isReporter bool, previous v1alpha1.State, previousMessage string,
 ) (v1alpha1.State, string) {
+	s := &report.Status
+
 	// Each agent has its own view of gossip, so only the reporter's counts. An ineligible agent is the reporter only if
 	// no other agent sends heartbeats.
 	switch {
@@ -28,12 +44,11 @@ func overallState(
 		return v1alpha1.AgentsUnreachable, s.Reporter + ": " + in.state.Ineligible
 	case in.state.Ineligible != "":
 		return v1alpha1.NoEligibleAgents, s.Reporter + ": " + in.state.Ineligible
-	case len(in.state.Unreachable) > 0:
-		return v1alpha1.AgentsUnreachable, "gossip cannot reach the agents on: " + listNames(in.state.Unreachable)
 	}
 
-	worst := v1alpha1.OK
-	var targets, rejecting []string
+	var causes v1alpha1.Result
+	var worst v1alpha1.State
+	var targets []string
 	for _, t := range s.Targets {
 		if t.State.Health() == v1alpha1.Healthy {
 			continue
@@ -43,31 +58,77 @@ func overallState(
 			worst = t.State
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(s.Nodes)) {
-		if agent := s.Nodes[name]; !agent.Applied && !agent.Missing {
-			rejecting = append(rejecting, name)
+	if len(targets) > 0 {
+		causes.AddMessage(cmp.Or(worst, v1alpha1.Pending), listNames(targets))
+	}
+
+	// In a large cluster some node is always broken or starting, so up to a tenth of them do not affect Ready.
+	running, nodes := s.RunningAgents(), s.NodesByState()
+	allNodes := sets.KeySet(s.AbsentAgents).Insert(running...).Len()
+	isFew := func(count int) bool { return 10*count <= allNodes }
+	broken := 0
+	for _, problem := range nodeProblems {
+		broken += len(nodes[problem.state])
+	}
+	for _, problem := range nodeProblems {
+		state, names := problem.state, nodes[problem.state]
+		if isFew(broken) {
+			state = v1alpha1.Partial
+		}
+		if len(names) > 0 {
+			causes.AddMessage(state, problem.message+listNames(names))
 		}
 	}
 
-	switch {
-	case len(rejecting) > 0 && v1alpha1.ConfigurationRejected.WorseThan(worst):
-		return v1alpha1.ConfigurationRejected, "an invalid configuration file has paused the agents on: " + listNames(rejecting)
-	case len(targets) > 0:
-		return worst, listNames(targets)
-	case !s.IsFresh(in.now):
-		return v1alpha1.Pending, "waiting for a heartbeat"
-	case in.state.AwaitsAgents && previous != v1alpha1.OK:
-		return v1alpha1.Pending, "waiting for other agents to join"
+	if len(s.PausedAgents()) > 0 {
+		causes.AddMessage(v1alpha1.Partial, "agents are paused")
 	}
-	return v1alpha1.OK, "all targets are swept"
+	if _, isPaused := report.Annotations[v1alpha1.PausedAnnotation]; isPaused && s.Target(v1alpha1.RecoveryTarget) != nil {
+		causes.AddMessage(v1alpha1.Partial, "node recovery is paused until the annotation "+v1alpha1.PausedAnnotation+" is removed from the SweepReport")
+	}
+	if names := findUninstalled(s, in); len(names) > 0 {
+		causes.AddMessage(v1alpha1.Partial, "nothing is installed for these names in enforce, so correct or remove them: "+listNames(names))
+	}
+
+	// Agents that are still starting only delay the first Ready. After that, they are part of churn.
+	awaitsGossip := in.state.AwaitsAgents || len(in.state.Unreachable) > len(nodes[v1alpha1.AgentsUnreachable])
+	isStarting := awaitsGossip || len(running) == 0 || !isFew(len(nodes[v1alpha1.Pending]))
+	switch {
+	case causes.State.WorseThan(v1alpha1.Partial):
+	case !s.IsFresh(in.now):
+		causes.AddMessage(v1alpha1.Pending, "waiting for a heartbeat")
+	case isStarting && !previous.IsReady():
+		causes.AddMessage(v1alpha1.Pending, "waiting for agents to start")
+	case causes.State == "":
+		return v1alpha1.OK, "all configured jobs work"
+	}
+	return causes.State, causes.Message
+}
+
+// findUninstalled returns the names in enforce of which no target is installed. A kernel table may exist on only some nodes,
+// so one that this node lacks counts only if no agent has all that it enforces.
+func findUninstalled(s *v1alpha1.SweepReportStatus, in *syncInput) (names []string) {
+	someNodeHasAll := slices.ContainsFunc(s.RunningAgents(), func(node string) bool { return s.Nodes[node].KernelState == "" })
+	mayBeInstalled := func(name string) bool {
+		if target := s.Target(name); target != nil {
+			return target.State != v1alpha1.NotInstalled
+		}
+		return someNodeHasAll || !in.missingTables.Has(name)
+	}
+	for _, name := range slices.Sorted(maps.Keys(in.Enforced)) {
+		if !slices.ContainsFunc(in.Enforced[name], mayBeInstalled) {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 func setReady(s *v1alpha1.SweepReportStatus, state v1alpha1.State, message string) {
 	value := metav1.ConditionUnknown
-	switch state.Health() {
-	case v1alpha1.Healthy:
+	switch {
+	case state.IsReady():
 		value = metav1.ConditionTrue
-	case v1alpha1.Degraded:
+	case state.Health() == v1alpha1.Degraded:
 		value = metav1.ConditionFalse
 	}
 	meta.SetStatusCondition(&s.Conditions, metav1.Condition{

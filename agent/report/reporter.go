@@ -3,12 +3,14 @@
 // Each agent that owns part of a target writes its own row, which is an item of status.targets[].owners. The agent that
 // owns the report also writes the heartbeat and status.nodes, and drops the rows of former owners. Each agent that watches
 // Nodes adds to status.deletedNodes. All writes are level-triggered: an agent compares the desired status with the last one
-// it read, and patches the difference. Kernel tables are not reported, because 5,000 nodes would write constantly.
+// it read, and patches the difference. The results of kernel tables reach the owner through gossip, because 5,000 nodes would
+// otherwise write constantly.
 package report
 
 import (
 	"context"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -43,9 +45,11 @@ const (
 type Settings struct {
 	// Name is the name of the SweepReport. If it is empty, nothing is written.
 	Name string
-	// Targets lists the names of the targets that have an owner. Modes has their modes, and those of the kernel tables.
-	Targets       []string
+	// Targets lists the names of the targets that have an owner, and the next two those of the kernel tables.
+	Targets, LinuxTables, WindowsTables []string
+	// Modes has the modes of all of them. Enforced maps each name in enforce to its targets on this node.
 	Modes         map[string]status.Mode
+	Enforced      map[string][]string
 	Paused        bool
 	SweepInterval time.Duration
 }
@@ -59,6 +63,8 @@ type Options struct {
 	Settings func() Settings
 	// Tracker returns this agent's view of the Nodes, or nil unless it is watching them.
 	Tracker func() *liveness.Tracker
+	// Result returns this agent's last result for a kernel table, or nil.
+	Result func(table string) *status.TargetReport
 	// IsRunning asks a member whether it is running and not shutting down.
 	IsRunning func(ctx context.Context, name string) bool
 	Logger    *zap.Logger
@@ -70,13 +76,15 @@ type Reporter struct {
 	wake chan struct{}
 	// writing serializes updates, so that a cleared key is not added back by a concurrent sync.
 	writing        *semaphore.Weighted
-	lastInMajority time.Time // used only by Run
+	lastInMajority time.Time     // used only by Run
+	unserved       unservedNodes // used only by Run
 
 	mu          sync.Mutex
 	rows        map[string]v1alpha1.OwnerStatus // by target
 	removed     map[string]int64                // removals that have not been written yet, by target
 	stopped     map[string]stopRequest          // members whose keys this agent has cleared
 	absentSince map[string]time.Time            // nodes that have a key but no member
+	err         error                           // result of the last sync
 	latest      *v1alpha1.SweepReport           // result of the last update; never modified
 	updatedAt   time.Time
 	cached      *v1alpha1.SweepReport // result of the last update or Get; never modified
@@ -123,23 +131,24 @@ func (r *Reporter) Run(ctx context.Context) {
 	memberChanges := r.opts.Cluster.Subscribe()
 	defer memberChanges.Close()
 
-	lastErr := ""
 	for sleep.For(ctx, debounce) == nil {
 		memberChanges.Drain() // sync reads the full member list
 		state, stateChanged := r.opts.Elector.Watch()
 		settings := r.opts.Settings()
 
 		updated, err := r.sync(ctx, state, settings)
+		r.mu.Lock()
+		lastErr := r.err
+		r.err = err
+		r.mu.Unlock()
 		switch {
 		case err != nil:
-			if err.Error() != lastErr && ctx.Err() == nil {
+			if ctx.Err() == nil && (lastErr == nil || err.Error() != lastErr.Error()) {
 				r.opts.Logger.Warn("failed to update the SweepReport; cleanup is not affected", zap.Error(err))
 			}
-			lastErr = err.Error()
 			_ = sleep.For(ctx, syncInterval)
 		case updated:
 			// Sync again soon, because the update may have found that the report differs from the previous read.
-			lastErr = ""
 			_ = sleep.For(ctx, writeInterval-debounce)
 		default:
 			select {
@@ -153,6 +162,30 @@ func (r *Reporter) Run(ctx context.Context) {
 	}
 }
 
+// Err returns why this agent's last attempt to update the report has failed, or nil.
+func (r *Reporter) Err() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.err
+}
+
+// Health returns the state of a failure to update the report, or else the report's state if this agent is the reporter. It
+// is empty for all other agents, and sends no request.
+func (r *Reporter) Health() v1alpha1.State {
+	r.mu.Lock()
+	s, err := statusOf(r.latest), r.err
+	r.mu.Unlock()
+	if err != nil {
+		return status.StateOf(err)
+	}
+	in := r.newInput(r.opts.Elector.State(), r.opts.Settings())
+	if in.Name == "" || s.Reporter != r.opts.Node || !r.isReporter(s, in) {
+		return ""
+	}
+	state, _ := s.State(in.now)
+	return state
+}
+
 type syncInput struct {
 	Settings
 	now      time.Time
@@ -163,6 +196,20 @@ type syncInput struct {
 	removed  map[string]int64                // removals that have not been written yet, by target
 	previous *v1alpha1.SweepReport           // the result of the last update; nil before the first one
 	running  sets.Set[string]                // members that have confirmed that their key may be added
+	absent   map[string]v1alpha1.State       // the result of findAbsentAgents, if this agent is the owner
+	// missingTables holds the kernel tables that this node lacks.
+	missingTables sets.Set[string]
+}
+
+func (r *Reporter) newInput(state *election.State, settings Settings) *syncInput {
+	in := &syncInput{Settings: settings, now: time.Now(), state: state, missingTables: sets.New[string]()}
+	in.isOwner = state.IsActive && state.ReportOwner() == r.opts.Node
+	for _, table := range slices.Concat(in.LinuxTables, in.WindowsTables) {
+		if result := r.opts.Result(table); result != nil && result.State == v1alpha1.NotInstalled {
+			in.missingTables.Insert(table)
+		}
+	}
+	return in
 }
 
 // sync updates the report if the status needs a change, or if the last update is no longer recent. The result updated
@@ -170,12 +217,12 @@ type syncInput struct {
 //
 // An agent without a role in the election updates the report only to add removals or deleted Nodes.
 func (r *Reporter) sync(ctx context.Context, state *election.State, settings Settings) (updated bool, err error) {
-	in := &syncInput{Settings: settings, now: time.Now(), state: state, isOwner: state.IsActive && state.ReportOwner() == r.opts.Node}
+	in := r.newInput(state, settings)
 	r.mu.Lock()
 	in.rows, in.removed, in.previous = maps.Clone(r.rows), maps.Clone(r.removed), r.latest
 	previousAge := in.now.Sub(r.updatedAt)
 	if !in.isOwner {
-		r.absentSince = nil // the timers start over if this agent becomes the owner again
+		r.absentSince, r.unserved = nil, unservedNodes{} // the timers start over if this agent becomes the owner again
 	}
 	r.mu.Unlock()
 
@@ -197,6 +244,7 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	if in.isOwner {
 		maxAge = min(maxAge, in.SweepInterval)
 		in.running = r.confirmNewAgents(ctx, in)
+		in.absent = r.findAbsentAgents(ctx, in)
 	}
 	// Try the changes on a copy of a recent report, and send no request if they make no difference.
 	if in.previous != nil && in.previous.Name == in.Name && previousAge < maxAge {
@@ -247,6 +295,7 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	isReporter := r.isReporter(s, in)
 	if in.isOwner {
 		r.setAgents(s, in)
+		setAbsentAgents(s, in)
 	} else if isReporter {
 		r.markMissingAgents(s)
 	}
@@ -255,7 +304,7 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 		if !in.state.Minority || in.now.Sub(r.lastInMajority) > takeOverTimeout {
 			dropFormerOwners(s, in)
 		}
-		setModes(s, in)
+		setModes(s, in, r.kernelTables(in))
 		if heartbeatAge(s, in.now) >= v1alpha1.HeartbeatInterval || s.Reporter != r.opts.Node {
 			s.LastHeartbeatTime = metav1.NewTime(in.now)
 			s.Reporter = r.opts.Node
@@ -265,7 +314,7 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	sumTargets(s, in, previous != v1alpha1.NoAgents)
 	sumTotals(s)
 	if isReporter || in.state.IsActive || in.state.IsPruner {
-		state, message := overallState(s, in, isReporter, previous, previousMessage)
+		state, message := overallState(report, in, isReporter, previous, previousMessage)
 		setReady(s, state, message)
 	}
 }

@@ -2,7 +2,6 @@ package report
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 )
 
@@ -76,12 +76,27 @@ func dropFormerOwners(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	})
 }
 
+// kernelTables returns the configured tables of the operating systems on which agents run.
+func (r *Reporter) kernelTables(in *syncInput) (tables []string) {
+	members := r.opts.Cluster.Members()
+	if slices.ContainsFunc(members, func(m *gossip.Member) bool { return !m.Windows }) {
+		tables = append(tables, in.LinuxTables...)
+	}
+	if slices.ContainsFunc(members, func(m *gossip.Member) bool { return m.Windows }) {
+		tables = append(tables, in.WindowsTables...)
+	}
+	return tables
+}
+
 // setModes publishes the reporter's configuration. The mode of a target that has owners comes from their rows instead.
-func setModes(s *v1alpha1.SweepReportStatus, in *syncInput) {
+func setModes(s *v1alpha1.SweepReportStatus, in *syncInput, tables []string) {
 	s.Paused = in.Paused
-	s.KernelTables = maps.Clone(in.Modes)
+	s.KernelTables = map[string]status.Mode{}
+	for _, table := range tables {
+		s.KernelTables[table] = in.Modes[table]
+	}
+
 	for _, name := range in.Targets {
-		delete(s.KernelTables, name)
 		if target := s.Target(name); len(target.Owners) == 0 {
 			target.Mode = in.Modes[name]
 			if target.Mode != status.Enforce {

@@ -153,7 +153,7 @@ func TestModeFollowsTargets(t *testing.T) {
 					Modes:   map[string]status.Mode{"first": tc.configured, "last": report, "table": tc.kernel},
 					Paused:  tc.paused,
 				}}
-				setModes(s, in)
+				setModes(s, in, []string{"table"})
 				sumTargets(s, in, true)
 				sumTotals(s)
 				framework.Equal(t, s.Paused, tc.paused)

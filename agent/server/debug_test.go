@@ -28,6 +28,7 @@ func newEmptyView(node string) *View {
 		Node:        node,
 		Decisions:   NewDecisionLog(),
 		Conditions:  func() []Condition { return nil },
+		Health:      func() (v1alpha1.State, string) { return v1alpha1.OK, "" },
 		Status:      func() Status { return Status{Conditions: []Condition{}} },
 		Members:     func() []Member { return nil },
 		Owners:      func() []Owner { return nil },

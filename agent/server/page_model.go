@@ -59,7 +59,7 @@ func newPage(v *View, search string, now time.Time) *page {
 	decisions, _ := v.Decisions.Find(Query{Limit: maxDecisions})
 
 	p.Uptime = formatDuration(p.Status.Uptime.Duration)
-	p.Summary = summarize(&p.Status, targets)
+	p.Summary = summarize(v, &p.Status, targets)
 	p.addTargets(targets, decisions, term, now)
 	p.Members = newMemberSection(v.Members(), term, now)
 
@@ -88,28 +88,33 @@ func (p *page) HasResults() bool {
 
 // summary is the overview at the top of the page. It covers all targets, even during a search.
 type summary struct {
-	v1alpha1.Result
+	v1alpha1.Counts
+	State             v1alpha1.State // of all agents
 	Removed           int64
 	Enforced, Targets int // numbers of targets, including kernel tables
 	Problems          []problem
 }
 
-// problem describes an agent condition or a target that needs an operator's attention.
+// problem describes the agents' health, an agent condition or a target that needs an operator's attention.
 type problem struct {
 	Subject, Message string
 }
 
-// summarize merges the conditions of the agent and the results of all targets.
-func summarize(agent *Status, targets []Target) summary {
-	s := summary{Result: v1alpha1.Result{State: v1alpha1.OK}, Targets: len(targets)}
+// summarize adds up the results of all targets, and lists the problems. It takes the health from v.
+func summarize(v *View, agent *Status, targets []Target) summary {
+	state, message := v.Health()
+	s := summary{State: state, Targets: len(targets)}
+	if state.Health() != v1alpha1.Healthy {
+		s.Problems = append(s.Problems, problem{Subject: string(state), Message: message})
+	}
 	for _, c := range agent.Conditions {
-		if c.State != "" {
-			s.AddMessage(c.State, c.Message)
+		if c.Message != "" {
 			s.Problems = append(s.Problems, problem{Subject: "This agent (" + c.Name + ")", Message: c.Message})
 		}
 	}
+	var sum v1alpha1.Result
 	for _, t := range targets {
-		s.Merge(&t.Result)
+		sum.Merge(&t.Result)
 		s.Removed += t.Removed
 		if t.Mode == v1alpha1.Enforce {
 			s.Enforced++
@@ -118,6 +123,7 @@ func summarize(agent *Status, targets []Target) summary {
 			s.Problems = append(s.Problems, problem{Subject: "Target " + t.Target, Message: cmp.Or(t.Message, string(t.State))})
 		}
 	}
+	s.Counts = sum.Counts
 	return s
 }
 

@@ -57,11 +57,11 @@ func newLargeView(members, entries int) *View {
 					Name:    ConfigurationCondition,
 					OK:      true,
 					Message: "this agent is paused until its configuration file is valid: gracePeriood: unknown field", // a deliberate typo
-					State:   v1alpha1.ConfigurationRejected,
 				},
 			},
 		}
 	}
+	v.Health = func() (v1alpha1.State, string) { return v1alpha1.Forbidden, "nfd is Forbidden" }
 	fillDecisionLog(v.Decisions, now)
 	return v
 }
@@ -506,8 +506,9 @@ func newHostileView(text string) *View {
 	v.Decisions.Add(now, a, a, a, []verdict.Finding{finding, removed})
 
 	v.Status = func() Status {
-		return Status{Version: a, Role: a, Config: a, Conditions: []Condition{{Name: a, Message: a, State: status.State(a)}}}
+		return Status{Version: a, Role: a, Config: a, Conditions: []Condition{{Name: a, Message: a}}}
 	}
+	v.Health = func() (v1alpha1.State, string) { return status.State(a), a }
 	v.Members = func() []Member {
 		return []Member{
 			{Name: a, Address: a, State: MemberAlive, Role: a, Version: a, KeySet: a},
@@ -578,27 +579,20 @@ func FuzzPageEscaping(f *testing.F) {
 	})
 }
 
-// TestPageHealth verifies the health and the reason that the page shows for each state of the agent and of a target.
+// TestPageHealth verifies that the page shows the health of all agents with its cause, even if this agent sees no problem.
 func TestPageHealth(t *testing.T) {
-	for _, test := range []struct {
-		agent, target, table status.State
-		want                 string
-	}{
-		{target: status.OK, table: status.OK, want: "Healthy OK"},
-		{target: status.NotInstalled, table: status.OK, want: "Healthy"},
-		{target: v1alpha1.Pending, table: status.OK, want: "Unknown Pending"},
-		{target: status.TooManyStale, table: status.OK, want: "Degraded TooManyStale"},
-		{target: v1alpha1.Pending, table: status.Forbidden, want: "Degraded Forbidden"},
-		{agent: v1alpha1.Pending, target: status.OK, table: status.OK, want: "Unknown Pending"},
-		{agent: v1alpha1.AgentsUnreachable, target: status.OK, table: status.OK, want: "Degraded AgentsUnreachable"},
+	for state, want := range map[v1alpha1.State]string{
+		v1alpha1.OK:          "Health Healthy OK",
+		v1alpha1.Partial:     "Health Degraded Partial",
+		v1alpha1.NoAgents:    "Health Unknown NoAgents",
+		v1alpha1.Unavailable: "Health Degraded Unavailable",
 	} {
 		v := newEmptyView("n1")
-		v.Status = func() Status { return Status{Conditions: []Condition{{OK: true, State: test.agent}}} }
-		v.Targets = func() []Target {
-			return []Target{newTarget("a", status.KindEntries, test.target, "n1"), newTarget("b", kernel.Kind, test.table, "n1")}
-		}
-		if text := textContent(searchPage(t, v, "")); !strings.Contains(text, "Health "+test.want) {
-			t.Errorf("%+v: got %s", test, text)
+		v.Health = func() (v1alpha1.State, string) { return state, "the cause" }
+		v.Targets = func() []Target { return []Target{newTarget("a", kernel.Kind, status.OK, "n1")} }
+		text := textContent(searchPage(t, v, ""))
+		if !strings.Contains(text, want) || strings.Contains(text, "the cause") != (state != v1alpha1.OK) {
+			t.Errorf("%s: got %s", state, text)
 		}
 	}
 }

@@ -39,10 +39,9 @@ const ConfigurationCondition = "configuration"
 
 // Condition is a readiness check.
 type Condition struct {
-	Name    string         `json:"name"`            // name of the check
-	OK      bool           `json:"ok"`              // whether the check passes
-	Message string         `json:"message"`         // reason for a failure, or a warning
-	State   v1alpha1.State `json:"state,omitempty"` // what the failure or warning means for the agent's health
+	Name    string `json:"name"`    // name of the check
+	OK      bool   `json:"ok"`      // whether the check passes
+	Message string `json:"message"` // reason for a failure, or a warning
 }
 
 // Values of Member.State.

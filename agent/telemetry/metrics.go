@@ -14,6 +14,7 @@ import (
 
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/agent/noderecovery"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 )
@@ -27,7 +28,7 @@ type Metrics struct {
 	targets  []string // the targets in the last call to SetConfig
 
 	sweeps, decisions, removed, recoveries, refusals, requests *prometheus.CounterVec
-	intervals, enforced, entries, states                       *prometheus.GaugeVec
+	enforced, entries, states                                  *prometheus.GaugeVec
 	reloadSuccessful, paused, owned, upcoming                  prometheus.Gauge
 	durations                                                  *prometheus.HistogramVec
 }
@@ -72,9 +73,6 @@ func NewMetrics(version string) *Metrics {
 			"Number of API requests, by HTTP method and status code. The code is none if there was no response.",
 			"method", "code"),
 
-		intervals: gaugeVec("unstale_sweep_interval_seconds",
-			"Configured sweepInterval. Every agent exports it for every target.",
-			"target"),
 		enforced: gaugeVec("unstale_target_enforced",
 			"Whether a target is enforced (1) or only reports (0). Every agent exports it for every target, including its kernel tables.",
 			"target"),
@@ -116,6 +114,7 @@ func NewMetrics(version string) *Metrics {
 // Sources provides the values that are read at scrape time.
 type Sources struct {
 	Eligible, Active func() bool
+	Health           func() v1alpha1.State // empty if this agent has no verdict
 	Gossip           func() gossip.Stats
 	Kept             func() map[kernel.KeptKey]int
 	Tombstones       func() map[string]int
@@ -130,10 +129,27 @@ func (m *Metrics) RegisterSources(s Sources) {
 	m.registry.MustRegister(
 		boolGauge("unstale_eligible", "Whether this agent can be elected as an owner (1) or not (0).", s.Eligible),
 		boolGauge("unstale_active", "Whether this agent is in the active set (1) or not (0).", s.Active),
+		healthCollector(s.Health),
 		newGossipCollector(s.Gossip),
 		kernel.NewKeptCollector(s.Kept),
 		kernel.NewTombstoneCollector(s.Tombstones),
 	)
+}
+
+var healthDesc = prometheus.NewDesc("unstale_healthy",
+	"Whether every configured job works (1) or not (0), labeled by the reason of the SweepReport's Ready condition. "+
+		"The reporter exports it. An agent that cannot update the SweepReport exports 0.",
+	[]string{"state"}, nil)
+
+// healthCollector exports the state that it returns at scrape time, unless that is empty.
+type healthCollector func() v1alpha1.State
+
+func (c healthCollector) Describe(ch chan<- *prometheus.Desc) { ch <- healthDesc }
+
+func (c healthCollector) Collect(ch chan<- prometheus.Metric) {
+	if state := c(); state != "" {
+		ch <- prometheus.MustNewConstMetric(healthDesc, prometheus.GaugeValue, boolToFloat(state.Health() == v1alpha1.Healthy), string(state))
+	}
 }
 
 // Handler serves the metrics.
@@ -142,9 +158,8 @@ func (m *Metrics) Handler() http.Handler {
 }
 
 // SetConfig records the configuration in use. It initializes the series of each configured target, and deletes the series of
-// targets that are no longer configured. Every agent exports series for every target, so that an alert can detect when
-// no agent sweeps a target.
-func (m *Metrics) SetConfig(targets, kernelTargets []string, modes map[string]status.Mode, paused bool, interval time.Duration) {
+// targets that are no longer configured.
+func (m *Metrics) SetConfig(targets, kernelTargets []string, modes map[string]status.Mode, paused bool) {
 	m.paused.Set(boolToFloat(paused))
 
 	all := slices.Concat(targets, kernelTargets)
@@ -152,7 +167,6 @@ func (m *Metrics) SetConfig(targets, kernelTargets []string, modes map[string]st
 	for target := range formerTargets {
 		labels := prometheus.Labels{"target": target}
 		m.sweeps.DeletePartialMatch(labels)
-		m.intervals.DeletePartialMatch(labels)
 		m.enforced.DeletePartialMatch(labels)
 		m.durations.DeletePartialMatch(labels)
 		m.decisions.DeletePartialMatch(labels)
@@ -161,7 +175,6 @@ func (m *Metrics) SetConfig(targets, kernelTargets []string, modes map[string]st
 
 	for _, target := range targets {
 		m.sweeps.WithLabelValues(target, string(status.OK)) // creates the series with a value of 0
-		m.intervals.WithLabelValues(target).Set(interval.Seconds())
 	}
 	for _, target := range all {
 		m.removed.WithLabelValues(target) // increase() would miss the removals with which a series appears

@@ -85,6 +85,7 @@ func newPopulatedMetrics() *Metrics {
 	m.RegisterSources(Sources{
 		Eligible:   func() bool { return true },
 		Active:     func() bool { return false },
+		Health:     func() v1alpha1.State { return v1alpha1.Partial },
 		Gossip:     func() gossip.Stats { return testStats },
 		Kept:       func() map[kernel.KeptKey]int { return kept },
 		Tombstones: func() map[string]int { return map[string]int{"npm-pods": 3} },
@@ -107,7 +108,7 @@ func newPopulatedMetrics() *Metrics {
 	m.observeSweep(&status.TargetReport{Target: "nri", Result: v1alpha1.Result{State: status.Unavailable}}, time.Hour)
 
 	// Reloads, node recovery and API requests.
-	m.SetConfig([]string{"nri"}, nil, map[string]status.Mode{"nri": status.Enforce}, false, 5*time.Minute)
+	m.SetConfig([]string{"nri"}, nil, map[string]status.Mode{"nri": status.Enforce}, false)
 	m.SetConfigError(errors.New("bad"))
 	m.recoveries.WithLabelValues("Taint").Inc()
 	m.refusals.WithLabelValues("ControlPlane").Inc()
@@ -188,7 +189,7 @@ func TestTargetSeries(t *testing.T) {
 
 	// Configuring a target creates its counters before any sweep, so that Prometheus sees the first increase.
 	modes := map[string]status.Mode{"nri": status.Report, "nfd": status.Enforce, "conntrack": status.Enforce, "hns": status.Enforce}
-	m.SetConfig([]string{"nri", "nfd"}, []string{"conntrack"}, modes, false, time.Minute)
+	m.SetConfig([]string{"nri", "nfd"}, []string{"conntrack"}, modes, false)
 	assertSamples(t, m, "unstale_sweeps_total",
 		`unstale_sweeps_total{state="OK",target="nfd"} 0`,
 		`unstale_sweeps_total{state="OK",target="nri"} 0`)
@@ -224,7 +225,7 @@ func TestTargetSeries(t *testing.T) {
 
 	// Removing nri and conntrack from the configuration deletes their remaining series. The nfd series stay, and show
 	// the pause.
-	m.SetConfig([]string{"nfd"}, nil, map[string]status.Mode{"nfd": status.Report}, true, time.Minute)
+	m.SetConfig([]string{"nfd"}, nil, map[string]status.Mode{"nfd": status.Report}, true)
 	assertSamples(t, m, "unstale_paused", "unstale_paused 1")
 	assertSamples(t, m, "unstale_target_enforced", `unstale_target_enforced{target="nfd"} 0`)
 	text := scrape(t, m)

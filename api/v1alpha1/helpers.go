@@ -44,3 +44,10 @@ func (s *SweepReportStatus) Target(name string) *TargetStatus {
 	}
 	return nil
 }
+
+// VouchesFor reports whether the status shows that the agent of a node still runs, although its kubelet has been silent since
+// the given time. The reporter would have marked another agent as missing, but nobody may be left to mark the reporter.
+func (s *SweepReportStatus) VouchesFor(node string, silentSince time.Time) bool {
+	agent, isListed := s.Nodes[node]
+	return isListed && !agent.Missing && (node != s.Reporter || s.LastHeartbeatTime.After(silentSince))
+}

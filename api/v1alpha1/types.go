@@ -37,7 +37,7 @@ type SweepReportList struct {
 
 // SweepReportStatus is the observed state of all agents and targets.
 type SweepReportStatus struct {
-	// Conditions holds the Ready condition, which is True, False or Unknown if the agents are Healthy, Degraded or Unknown. Its reason is the most severe state of the agents and targets. It is current only if lastHeartbeatTime is recent.
+	// Conditions holds the Ready condition, whose reason is the most severe state of the agents and targets. It is True for OK and Partial, Unknown for Pending and NoAgents, and otherwise False. It is current only if lastHeartbeatTime is recent.
 	// +listType=map
 	// +listMapKey=type
 	Conditions []metav1.Condition `json:"conditions,omitempty"`
@@ -50,7 +50,7 @@ type SweepReportStatus struct {
 	// Paused is true if the reporter is paused, because its configuration file says so or is invalid. Other agents may not have stopped yet; see nodes.
 	// +kubebuilder:default=false
 	Paused bool `json:"paused"`
-	// KernelTables holds the mode of each kernel table in the reporter's configuration, for Linux and Windows. Their results are not reported.
+	// KernelTables holds the mode of each kernel table in the reporter's configuration, for the operating systems on which agents run. For their results, see nodes.
 	// +mapType=atomic
 	KernelTables map[string]Mode `json:"kernelTables,omitempty"`
 
@@ -63,6 +63,9 @@ type SweepReportStatus struct {
 	// Nodes holds the status of each agent, keyed by node name. An agent's entry is removed when it shuts down.
 	// +mapType=atomic
 	Nodes map[string]AgentStatus `json:"nodes,omitempty"`
+	// AbsentAgents lists the agents that should be running, but are not known to be, by node name or, for static peers, by address. The state is AgentsUnreachable if the pod is ready, but gossip cannot reach it. With kernel tables, it is NotSwept if the Node is Ready and the pod has not been for two minutes, and Pending until that is known.
+	// +mapType=atomic
+	AbsentAgents map[string]State `json:"absentAgents,omitempty"`
 	// Targets holds the status of each configured target, sorted by name.
 	// +listType=map
 	// +listMapKey=name
@@ -86,7 +89,7 @@ const (
 	Report  Mode = "Report"
 )
 
-// AgentStatus describes the configuration of one agent.
+// AgentStatus describes the configuration and the kernel tables of one agent.
 type AgentStatus struct {
 	// ConfigHash is the first 12 hex digits of the SHA-256 hash of the configuration in use.
 	ConfigHash string `json:"configHash"`
@@ -96,6 +99,8 @@ type AgentStatus struct {
 	Applied bool `json:"applied"`
 	// Paused is true if the agent removes nothing, because its configuration file says so or is invalid.
 	Paused bool `json:"paused,omitempty"`
+	// KernelState is Pending until each of the node's kernel tables has a result, Unavailable if one fails, and NotInstalled if a name in enforce has none of its tables on the node. It is omitted if the tables work, or if none is configured.
+	KernelState State `json:"kernelState,omitempty"`
 	// Missing is true if the agent has left gossip without shutting down, as when its node fails. Its entry is removed after an hour, or when its Node is deleted.
 	Missing bool `json:"missing,omitempty"`
 }

@@ -263,6 +263,13 @@ func (in *SweepReportStatus) DeepCopyInto(out *SweepReportStatus) {
 			(*out)[key] = val
 		}
 	}
+	if in.AbsentAgents != nil {
+		in, out := &in.AbsentAgents, &out.AbsentAgents
+		*out = make(map[string]State, len(*in))
+		for key, val := range *in {
+			(*out)[key] = val
+		}
+	}
 	if in.Targets != nil {
 		in, out := &in.Targets, &out.Targets
 		*out = make([]TargetStatus, len(*in))

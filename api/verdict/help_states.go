@@ -14,14 +14,19 @@ var stateHelp = HelpSection{
 			Meaning: "The target's resource or kernel table does not exist. Agents sweep it when it appears.",
 		},
 		{
+			Name:    "Partial",
+			Meaning: "Removals are paused, a name in `enforce` has nothing installed to work on, or at most a tenth of the nodes have a problem. The SweepReport stays Ready.",
+			Advice:  "Run `unstale status`, which names each cause and what to do about it.",
+		},
+		{
 			Name:    "Pending",
-			Meaning: "The target's owners have not swept all of it yet, or agents are still joining.",
+			Meaning: "The target's owners have not swept all of it yet, or agents are still starting.",
 			Advice:  "If this lasts, check that the agents are ready.",
 		},
 		{
 			Name:    "NoAgents",
 			Meaning: "No agent maintains the SweepReport, so its content is out of date.",
-			Advice:  "Check that the agents are running.",
+			Advice:  "Check that the agents are running. If they are, their logs say why they cannot write the SweepReport.",
 		},
 		{
 			Name:    "ConfigurationRejected",
@@ -30,8 +35,8 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "NotSwept",
-			Meaning: "Some of the target has gone unswept for longer than a change of owner takes.",
-			Advice:  "Check that all agents have the same configuration and, for node recovery, that a pruner is running.",
+			Meaning: "Some of the target has gone unswept for longer than a change of owner takes, or Ready Nodes have no agent to scrub their kernel tables.",
+			Advice:  "Check that the agents' pods are ready, that all have the same configuration and, for node recovery, that a pruner is running.",
 		},
 		{
 			Name:    "TooManyStale",
@@ -46,7 +51,7 @@ var stateHelp = HelpSection{
 		{
 			Name:    "Unavailable",
 			Meaning: "A request to the API server, the container runtime or the kernel failed, the watch of Nodes keeps restarting, or node recovery cannot find the machine of a Ready Node. The next sweep tries again.",
-			Advice:  "If this lasts, resolve the error in the message.",
+			Advice:  "If this lasts, resolve the error in the message. For kernel tables, the error is in the log of the node's agent.",
 		},
 		{
 			Name:    "Forbidden",

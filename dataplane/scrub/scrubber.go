@@ -55,8 +55,7 @@ type Scrubber struct {
 	scheduleChanged chan struct{} // the sweep loop
 	saveNeeded      chan struct{} // runJournalWriter
 
-	restorer    *npm.Restorer
-	lastSaveErr string // used only by saveJournal, to log a repeated error only once
+	restorer *npm.Restorer
 	// peersRemovedAt has the IPs whose peer entries were removed within the last peerWindow. Only sweeps use it.
 	peersRemovedAt map[netip.Addr]time.Time
 	failures       map[string]failures // by target; used only by updateStates
@@ -67,6 +66,7 @@ type Scrubber struct {
 	schedule *schedule      // guarded by mu
 	synced   bool           // MarkSynced was called; guarded by mu
 	watchErr error          // see SetWatchError; guarded by mu
+	saveErr  string         // why the journal was last not saved, or empty; guarded by mu
 	maxIPs   int            // per sweep; guarded by mu
 	checkAt  time.Time      // next periodic check of table states; guarded by mu
 }
@@ -134,6 +134,7 @@ func (s *Scrubber) DeletePod(uid string) {
 func (s *Scrubber) MarkSynced() {
 	s.updateTracker(func(now time.Time) {
 		s.tracker.MarkSynced(now)
+		s.tracker.MarkChanged() // the first save shows whether the journal can be written
 		s.synced = true
 	})
 }
@@ -248,18 +249,25 @@ func (s *Scrubber) saveJournal() {
 	checkpoint := s.tracker.Checkpoint(s.BootID, s.Now())
 	s.mu.Unlock()
 
-	err := s.Journal.Save(checkpoint)
-	if err == nil {
-		s.lastSaveErr = ""
-		return
+	var saveErr string
+	if err := s.Journal.Save(checkpoint); err != nil {
+		saveErr = err.Error()
 	}
-	if err.Error() != s.lastSaveErr {
-		s.lastSaveErr = err.Error()
-		s.Log.Error("failed to save journal; IPs released while the agent is down will be missed", zap.Error(err))
-	}
+
 	s.mu.Lock()
-	s.tracker.MarkChanged()
+	previous := s.saveErr
+	s.saveErr = saveErr
+	if saveErr != "" {
+		s.tracker.MarkChanged()
+	}
+	if (saveErr == "") != (previous == "") { // the states of the tables have changed
+		s.checkAt = s.Now()
+		sleep.Wake(s.scheduleChanged)
+	}
 	s.mu.Unlock()
+	if saveErr != "" && saveErr != previous {
+		s.Log.Error("failed to save journal; IPs released while the agent is down will be missed", zap.String("error", saveErr))
+	}
 }
 
 // runSweep reads the entries of the IPs that are due, removes the stale ones from enforced targets, and reschedules the IPs.

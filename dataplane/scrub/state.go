@@ -35,10 +35,10 @@ func (before failures) after(report *TargetReport) failures {
 }
 
 // applyFailures makes a target Unavailable if a check has failed that all entries depend on (nodeError), or one for an IP. An
-// error of the table itself takes precedence.
+// error of the table itself takes precedence, unless it only says that the table is not installed.
 func (r *TargetReport) applyFailures(nodeError string, failed failures) {
 	switch {
-	case r.State != v1alpha1.OK:
+	case r.State.Health() != v1alpha1.Healthy:
 	case nodeError != "":
 		r.State, r.Message = v1alpha1.Unavailable, nodeError
 	case len(failed) > 0:
@@ -79,6 +79,9 @@ func (s *Scrubber) updateStates(ctx context.Context, sw *sweep, reports []Target
 		s.checkAt = s.Now().Add(s.runtimeBackoff)
 	} else {
 		s.runtimeBackoff = 0
+	}
+	if s.saveErr != "" {
+		nodeError = s.saveErr
 	}
 	if s.watchErr != nil {
 		nodeError = "watch the node's pods: " + s.watchErr.Error()

@@ -7,6 +7,7 @@ tests:
   interval: 1m
   input_series:
   - &buildInfo {series: 'unstale_build_info{job="unstale", instance="a", version="v1"}', values: 1x180}
+  - &healthy {series: 'unstale_healthy{job="unstale", instance="a", state="OK"}', values: 1x180}
   - {series: 'unstale_eligible{job="unstale", instance="a"}', values: 1x180}
   - {series: 'unstale_eligible{job="unstale", instance="b"}', values: 1x180}
   - {series: 'unstale_eligible{job="unstale", instance="c"}', values: 1x180}
@@ -20,9 +21,6 @@ tests:
   - {series: 'unstale_entries{job="unstale", instance="a", target="nri", class="Blocked"}', values: 0x180}
   - {series: 'unstale_entries{job="unstale", instance="a", target="nri", class="Unverified"}', values: 5x180}
   - {series: 'unstale_removed_entries_total{job="unstale", instance="a", target="nri"}', values: 0x60 0+1x120}
-  - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="a", target="nri"}', values: 300x180}
-  - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="b", target="nri"}', values: 300x180}
-  - {series: 'unstale_sweeps_total{job="unstale", instance="a", target="pods", state="OK"}', values: 1x180} # a kernel table without released IPs
   - {series: 'unstale_gossip_problems_total{job="unstale", instance="a", problem="Overloaded"}', values: 0x60 1x120}
   - {series: 'unstale_config_last_reload_successful{job="unstale", instance="a"}', values: 1x180}
   promql_expr_test:
@@ -34,17 +32,13 @@ tests:
   interval: 1m
   input_series:
   - {series: 'unstale_build_info{job="unstale", instance="a", version="v1"}', values: 1x19 stale _ 1x37 stale _x89 1x40}
-  - {series: 'unstale_active{job="down", instance="a"}', values: &zero 1x19 0x1 1x37 0x89 1x40}
-  - {series: 'unstale_active{job="unstale", instance="b"}', values: 1x190}
-  - {series: 'unstale_eligible{job="unstale", instance="a"}', values: *zero}
-  - {series: 'unstale_config_last_reload_successful{job="unstale", instance="a"}', values: *zero}
-  - {series: 'unstale_target_state{job="unstale", instance="a", target="a", state="Unavailable"}', values: &present _x20 1x1 stale _x37 1x89 stale}
-  - {series: 'unstale_target_state{job="unstale", instance="a", target="b", state="TooManyStale"}', values: *present}
+  - {series: 'unstale_healthy{job="failing", instance="a", state="Unavailable"}', values: _x20 0x1 stale _x37 0x89 stale}
+  - {series: 'unstale_healthy{job="unstale", instance="b", state="OK"}', values: 1x190}
+  - {series: 'unstale_eligible{job="unstale", instance="a"}', values: 1x19 0x1 1x37 0x89 1x40}
+  - {series: 'unstale_target_state{job="unstale", instance="a", target="b", state="TooManyStale"}', values: &present _x20 1x1 stale _x37 1x89 stale}
   - {series: 'unstale_entries{job="unstale", instance="a", target="a", class="Blocked"}', values: *present}
   - {series: 'unstale_entries{job="unstale", instance="a", target="nodeRecovery", class="Blocked"}', values: *present}
   - {series: 'unstale_gossip_problems_total{job="unstale", instance="a", problem="TCPBlocked"}', values: 0x19 1+1x1 2x37 3+1x89 92x40}
-  - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="a", target="a"}', values: 60x190}
-  - {series: 'unstale_sweeps_total{job="unstale", instance="a", target="a", state="OK"}', values: 0+1x19 19x1 20+1x37 57x89 58+1x40}
   promql_expr_test:
   - expr: last_over_time(ALERTS{alertstate="firing"}[1h])
     eval_time: 60m
@@ -52,81 +46,69 @@ tests:
     eval_time: 149m
     exp_samples:
     - {labels: '{alertname="UnstaleDown"}', value: 1}
-    - {labels: '{alertname="UnstaleNoActiveAgents"}', value: 1}
+    - {labels: '{alertname="UnstaleNotHealthy"}', value: 1}
     - {labels: '{alertname="UnstaleAgentsIneligible"}', value: 1}
-    - {labels: '{alertname="UnstaleTargetFailing"}', value: 1}
     - {labels: '{alertname="UnstaleTooManyStaleEntries"}', value: 1}
-    - {labels: '{alertname="UnstaleTargetNotSwept"}', value: 1}
     - {labels: '{alertname="UnstaleEntriesBlocked"}', value: 1}
     - {labels: '{alertname="UnstaleGossipDegraded"}', value: 1}
-    - {labels: '{alertname="UnstaleConfigReloadFailed"}', value: 1}
     - {labels: '{alertname="UnstaleNodeRecoveryBlocked"}', value: 1}
   - expr: ALERTS
     eval_time: 155m
 
-- name: one agent is ineligible, then none is active
+# Each cluster has one fault, with all the series that it causes.
+- name: one fault fires one alert
   interval: 1m
   input_series:
-  - *buildInfo
-  - {series: 'unstale_eligible{cluster="x", job="unstale", instance="a"}', values: 1x60 0x60}
-  - {series: 'unstale_eligible{cluster="x", job="unstale", instance="b"}', values: 0x120}
-  - {series: 'unstale_eligible{cluster="x", job="unstale", instance="standby"}', values: 1x120} # runs no checks
-  - {series: 'unstale_active{cluster="x", job="unstale", instance="a"}', values: 1x60 0x60}
-  - {series: 'unstale_active{cluster="x", job="unstale", instance="b"}', values: 0x120}
-  - {series: 'unstale_active{cluster="y", job="unstale", instance="c"}', values: 1x120}
-  - {series: 'unstale_eligible{cluster="y", job="unstale", instance="c"}', values: 1x120}
+  - {series: 'unstale_healthy{cluster="worked-around", instance="a", state="OK"}', values: 1x30}
+  - {series: 'unstale_eligible{cluster="worked-around", instance="b"}', values: 0x30}
+  - {series: 'unstale_healthy{cluster="no-udp", instance="a", state="OK"}', values: 1x30}
+  - {series: 'unstale_gossip_problems_total{cluster="no-udp", instance="b", problem="UDPBlocked"}', values: 0+1x30}
+  - {series: 'unstale_healthy{cluster="closed-port", instance="a", state="OK"}', values: 1x2 stale}
+  - {series: 'unstale_healthy{cluster="closed-port", instance="a", state="AgentsUnreachable"}', values: _x3 0x27}
+  - {series: 'unstale_eligible{cluster="closed-port", instance="b"}', values: 0x30}
+  - {series: 'unstale_gossip_problems_total{cluster="closed-port", instance="b", problem="JoinFailed"}', values: 0+1x30}
+  - {series: 'unstale_healthy{cluster="paused", instance="a", state="Partial"}', values: 0x30}
+  - {series: 'unstale_healthy{cluster="one-cannot-write", instance="a", state="OK"}', values: 1x30}
+  - {series: 'unstale_healthy{cluster="one-cannot-write", instance="b", state="Forbidden"}', values: 0x30}
+  - {series: 'unstale_build_info{cluster="nobody-reports", instance="a"}', values: 1x30}
+  - {series: 'unstale_eligible{cluster="nobody-reports", instance="a"}', values: 0x30}
+  - {series: 'unstale_build_info{cluster="hold", instance="a"}', values: 1x30}
+  - {series: 'unstale_healthy{cluster="hold", instance="a", state="TooManyStale"}', values: 0x30}
+  - {series: 'unstale_target_state{cluster="hold", instance="a", target="nri", state="TooManyStale"}', values: 1x30}
   promql_expr_test:
-  - expr: ALERTS{alertstate="firing"}
+  - expr: ALERTS{alertstate="firing", cluster!="hold"}
     eval_time: 14m
-  - expr: ALERTS{alertstate="firing"}
-    eval_time: 16m
+  - expr: count without (alertstate, severity, target, problem) (last_over_time(ALERTS{alertstate="firing"}[30m]))
+    eval_time: 30m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleAgentsIneligible", alertstate="firing", severity="warning", cluster="x", job="unstale"}', value: 1}
-  - expr: ALERTS{alertstate="firing"}
-    eval_time: 75m
-    exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleNoActiveAgents", alertstate="firing", severity="warning", cluster="x", job="unstale"}', value: 1}
+    - {labels: '{cluster="worked-around", alertname="UnstaleAgentsIneligible"}', value: 1}
+    - {labels: '{cluster="no-udp", alertname="UnstaleGossipDegraded"}', value: 1}
+    - {labels: '{cluster="closed-port", alertname="UnstaleNotHealthy"}', value: 1}
+    - {labels: '{cluster="paused", alertname="UnstaleNotHealthy"}', value: 1}
+    - {labels: '{cluster="one-cannot-write", alertname="UnstaleNotHealthy"}', value: 1}
+    - {labels: '{cluster="nobody-reports", alertname="UnstaleNotHealthy"}', value: 1}
+    - {labels: '{cluster="hold", alertname="UnstaleTooManyStaleEntries"}', value: 1}
 
 - name: a failure and a hold persist across a change of owner
   interval: 1m
   input_series:
   - *buildInfo
-  - {series: 'unstale_target_state{job="unstale", instance="a", target="nri", state="Forbidden"}', values: 1x29 stale}
-  - {series: 'unstale_target_state{job="unstale", instance="b", target="nri", state="Forbidden"}', values: _x31 1x10}
+  - {series: 'unstale_healthy{job="unstale", instance="a", state="Forbidden"}', values: 0x29 stale}
+  - {series: 'unstale_healthy{job="unstale", instance="b", state="Unavailable"}', values: _x31 0x10}
   - {series: 'unstale_target_state{job="unstale", instance="a", target="nfd", state="TooManyStale"}', values: 1x29 stale}
   - {series: 'unstale_target_state{job="unstale", instance="b", target="nfd", state="TooManyStale"}', values: _x31 1x10}
   promql_expr_test:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 32m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleTargetFailing", alertstate="firing", severity="warning", job="unstale", target="nri", state="Forbidden"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleNotHealthy", alertstate="firing", severity="warning", job="unstale"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleTooManyStaleEntries", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
-
-- name: one target is no longer swept, and another never was
-  interval: 1m
-  input_series:
-  - *buildInfo
-  - {series: 'unstale_eligible{job="unstale", instance="a"}', values: 1x180}
-  - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="a", target="nri"}', values: 300x180}
-  - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="b", target="nri"}', values: 300x180}
-  - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="a", target="nfd"}', values: 300x180}
-  - {series: 'unstale_sweeps_total{job="unstale", instance="a", target="nfd", state="OK"}', values: 0x180}
-  - {series: 'unstale_sweeps_total{job="unstale", instance="a", target="nri", state="OK"}', values: 0+0.2x60 12x120}
-  promql_expr_test:
-  - expr: ALERTS{alertstate="firing"}
-    eval_time: 60m
-    exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleTargetNotSwept", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
-  - expr: ALERTS{alertstate="firing"}
-    eval_time: 150m
-    exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleTargetNotSwept", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
-    - {labels: 'ALERTS{alertname="UnstaleTargetNotSwept", alertstate="firing", severity="warning", job="unstale", target="nri"}', value: 1}
 
 - name: removals are compared with the size of the target
   interval: 1m
   input_series:
   - *buildInfo
+  - *healthy
   - {series: 'unstale_entries{job="unstale", instance="a", target="nri", class="Live"}', values: 100x60}
   - {series: 'unstale_removed_entries_total{job="unstale", instance="a", target="nri"}', values: 0x20 50x40}
   - {series: 'unstale_entries{job="unstale", instance="a", target="nfd", class="Live"}', values: 1000x60}
@@ -145,6 +127,7 @@ tests:
   interval: 1m
   input_series:
   - *buildInfo
+  - *healthy
   - {series: 'unstale_entries{job="unstale", instance="a", target="stuck", class="Blocked"}', values: 2x30 stale}
   - {series: 'unstale_entries{job="unstale", instance="b", target="stuck", class="Blocked"}', values: _x31 2x60}
   - {series: 'unstale_entries{job="unstale", instance="a", target="brief", class="Blocked"}', values: 2x50 0x40}
@@ -160,6 +143,7 @@ tests:
   interval: 1m
   input_series:
   - *buildInfo
+  - *healthy
   - {series: 'unstale_node_recovery_upcoming_actions{job="unstale", instance="a"}', values: 0x9 2 2 0x10}
   - {series: 'unstale_node_recovery_upcoming_actions{job="unstale", instance="b"}', values: 0x22}
   promql_expr_test:
@@ -176,6 +160,7 @@ tests:
   interval: 1m
   input_series:
   - *buildInfo
+  - *healthy
   - {series: 'unstale_node_recovery_actions_total{job="unstale", instance="a", action="Taint"}', values: 0x9 1x60}
   - {series: 'unstale_node_recovery_actions_total{job="unstale", instance="a", action="Prune"}', values: 0x29 1x40}
   promql_expr_test:

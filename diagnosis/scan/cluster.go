@@ -65,8 +65,8 @@ type Options struct {
 	ReportOnly []ReportOnly
 	// Tracker is loaded by Cluster. The deletions that it already knows count as evidence.
 	Tracker *liveness.Tracker
-	// RunningAgents names the nodes whose unstale agents are known to be running.
-	RunningAgents []string
+	// Reports holds the SweepReports with a recent heartbeat, which show whose agents are running.
+	Reports []*v1alpha1.SweepReport
 	// OnProgress is optionally called, concurrently, with the number of resources that have been searched.
 	OnProgress func(done, total int)
 }
@@ -223,12 +223,16 @@ func (s *search) addSignsOfLife(found *stuck.Result) {
 	for _, n := range found.Others {
 		note(n)
 	}
-	isReporting, hasAgent := s.Tracker.Matcher(reporting...), s.Tracker.Matcher(s.RunningAgents...)
+	var agents []string // the Tracker is more cautious, and also counts the agents that might be running
+	for _, report := range s.Reports {
+		agents = append(agents, report.Status.RunningAgents()...)
+	}
+	isReporting, hasAgent := s.Tracker.Matcher(reporting...), s.Tracker.Matcher(agents...)
 
 	for _, n := range s.result.Nodes {
 		switch n.State {
 		case stuck.Unknown:
-			n.AgentRuns = slices.Contains(s.RunningAgents, n.Name)
+			n.AgentRuns = slices.ContainsFunc(s.Reports, func(r *v1alpha1.SweepReport) bool { return r.Status.VouchesFor(n.Name, n.Ready.Since) })
 		case stuck.Deleted, stuck.NotFound:
 			names := append([]string{n.Name}, n.Aliases...)
 			for _, finding := range n.Storage { // a volume can be on several machines

@@ -130,8 +130,8 @@ func TestInstallationGuide(t *testing.T) {
 	}
 	r.editValues(`, pattern: "^(foo"`, "")
 	notes := r.run(regexp.MustCompile(`helm .*`).FindString(install[2].Text))
-	commands := regexp.MustCompile(`kubectl .*`).FindAllString(notes, -1)
-	if !strings.Contains(r.run(strings.Join(commands, "\n")), "name: widgets") {
+	commands := regexp.MustCompile(`(?m)^  (kubectl|unstale status) .*`).FindAllString(notes, -1)
+	if !strings.Contains(r.run(strings.Join(commands, "\n")), "\nwidgets ") {
 		t.Error("the commands in the notes do not show the results")
 	}
 

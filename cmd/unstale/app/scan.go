@@ -144,13 +144,7 @@ func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, error) {
 
 	c.addWarning(c.refreshAgents(c.cmd.Context()))
 	adviser := c.adviser()
-	for _, report := range adviser.Reports { // the Tracker is more cautious, and also counts the agents that might be running
-		for name, agent := range report.Status.Nodes {
-			if !agent.Missing {
-				opts.RunningAgents = append(opts.RunningAgents, name)
-			}
-		}
-	}
+	opts.Reports = adviser.Reports
 	result, err := scan.Cluster(c.cmd.Context(), c.client, opts)
 	if err != nil {
 		return nil, err

@@ -54,6 +54,19 @@ func TestWhyDuringIncident(t *testing.T) {
 		member("silent", "silent")
 		f.setReport("silent", 0)
 		framework.Equal(t, step("silent").Action, stuck.RepairMachine)
+
+		// The last heartbeat precedes the silence. It vouches for other agents, but its writer may have died since.
+		f.setReport("just-silent", 0)
+		node("just-silent", "Unknown", 0)
+		member("just-silent", "just-silent")
+		for reporter, isOn := range map[string]bool{"just-silent": false, "ready-0": true} {
+			f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"reporter": "`+reporter+`"}}`)
+			framework.Equal(t, step("just-silent").Action == stuck.RepairMachine, isOn)
+		}
+		f.setReport("silent", 0)
+		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"reporter": "silent"}}`)
+		framework.Equal(t, step("silent").Action, stuck.RepairMachine)
+
 		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"nodes": {"silent": {"missing": true}}}}`)
 		framework.Equal(t, step("silent").Action, stuck.Taint)
 		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,

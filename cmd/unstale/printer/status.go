@@ -13,7 +13,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
-	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/status"
 )
@@ -93,8 +92,7 @@ func (s *Status) WriteText(out *Buffer) {
 			tables = append(tables, fmt.Sprintf("%s (%s)", name, report.KernelTables[name]))
 		}
 		if len(tables) > 0 {
-			out.fill("Kernel tables: ", strings.Join(tables, ", ")+". This report does not cover their results. "+
-				`For their failures, see the alert UnstaleTargetFailing, or search an agent's log for "target state changed".`, out.Width)
+			out.fill("Kernel tables: ", strings.Join(tables, ", "), out.Width)
 		}
 		out.Printf("Entries and objects: %d live, %d stale, %d blocked, %d unverified, %d removed so far\n\n",
 			report.Live, report.Stale, report.Blocked, report.Unverified, report.Removed)
@@ -156,9 +154,9 @@ func (s *Status) WriteText(out *Buffer) {
 		out.Printf("Not installed: %s. For details, use -o wide.\n", joinNames(notInstalled))
 	}
 	writeHints(out, s.Hints)
-	if s.Reason == v1alpha1.AgentsUnreachable || s.Reason == v1alpha1.ConfigurationRejected {
+	if step := advice.HealthStep(report, s.Reason); step != "" {
 		out.Printf("\n")
-		out.fillFrom(0, 0, "Next step: "+verdict.LookupHelp(string(s.Reason)).Advice, out.Width)
+		out.fillFrom(0, 0, "Next step: "+step, out.Width)
 	}
 }
 

@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -42,6 +43,7 @@ var (
 	errRefused      = &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 	errLost         = errors.New("http2: client connection lost")
 	errForbidden    = apierrors.NewForbidden(schema.GroupResource{}, "", errors.New("injected"))
+	errNotServed    = apierrors.NewGenericServerResponse(http.StatusNotFound, "", schema.GroupResource{}, "", "", 0, false)
 	errUnauthorized = apierrors.NewUnauthorized("injected")
 )
 
@@ -87,21 +89,24 @@ type apiServer struct {
 	mu    sync.Mutex
 	trace []string
 
-	revision   int
-	nodes      map[string]*nodeObject
-	nodeEvents []nodeEvent
-	compacted  int // the oldest revision that a watch can resume from
-	watches    []*nodeWatch
-	widgets    map[string]*widget
-	endpoints  map[string]*discoveryv1.Endpoint // by node
-	firstSlice []*discoveryv1.Endpoint          // listed before endpoints, in a slice of their own
-	report     v1alpha1.SweepReport
-	removals   map[string]*v1alpha1.Removal
-	events     sets.Set[string] // "OBJECT REASON"
-	requests   map[string]int   // by action
-	writes     map[string]int   // patches and deletions of widgets and Nodes, by client
+	revision    int
+	nodes       map[string]*nodeObject
+	nodeEvents  []nodeEvent
+	compacted   int // the oldest revision that a watch can resume from
+	watches     []*nodeWatch
+	idleWatches []io.Closer // see watchNothing
+	widgets     map[string]*widget
+	endpoints   map[string]*discoveryv1.Endpoint // by node
+	firstSlice  []*discoveryv1.Endpoint          // listed before endpoints, in a slice of their own
+	report      v1alpha1.SweepReport
+	removals    map[string]*v1alpha1.Removal
+	events      sets.Set[string] // "OBJECT REASON"
+	requests    map[string]int   // by action
+	writes      map[string]int   // patches and deletions of widgets and Nodes, by client
 
 	down bool
+	// deniesNodeWrites is the answer to access reviews. It does not affect the writes themselves.
+	deniesNodeWrites bool
 	// The following hooks are optional.
 	inject      func(request) fault                            // chooses the fault for each request
 	onListNodes func(request)                                  // called for each list of Nodes
@@ -195,6 +200,9 @@ func (s *apiServer) setDown(down bool) {
 	s.down = down
 	if down {
 		s.dropWatches()
+		for _, w := range s.idleWatches {
+			w.Close()
+		}
 	}
 }
 
@@ -214,7 +222,7 @@ var resourcePath = regexp.MustCompile(`^/(?:api|apis/[^/]+)/[^/]+(?:/namespaces/
 func parseRequest(client string, r *http.Request) request {
 	match := resourcePath.FindStringSubmatch(r.URL.Path)
 	if match == nil {
-		return request{client: client, action: "discover"}
+		return request{client: client, action: "discover", name: r.URL.Path}
 	}
 	resource, name := match[1], match[2]
 
@@ -303,6 +311,9 @@ func (c *connection) handle(r *http.Request, body []byte) (any, error) {
 	if req.action == "watch nodes" {
 		return s.watchNodes(c.client, r), nil
 	}
+	if strings.HasPrefix(req.action, "watch ") {
+		return s.watchNothing(r)
+	}
 	result, err := s.serve(req, body, injected)
 	if injected.loseResponse {
 		return nil, errLost
@@ -313,6 +324,17 @@ func (c *connection) handle(r *http.Request, body []byte) (any, error) {
 
 	// Encode the result while mu is held, because it points into the server's state.
 	return json.RawMessage(mustMarshal(result)), nil
+}
+
+// watchNothing serves the watches of kernel scrubbing, which see no pods. An informer lists if it cannot stream its list.
+func (s *apiServer) watchNothing(r *http.Request) (io.ReadCloser, error) {
+	if r.URL.Query().Has("sendInitialEvents") {
+		return nil, apierrors.NewBadRequest("not implemented")
+	}
+	events, stream := io.Pipe()
+	context.AfterFunc(r.Context(), func() { stream.Close() })
+	s.idleWatches = append(s.idleWatches, stream)
+	return events, nil
 }
 
 // serve returns the response to a request that is not a watch. It fails the test if the fake does not implement the
@@ -326,6 +348,9 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 	}
 	switch req.action {
 	case "discover":
+		if req.name == "/apis" {
+			return object{"kind": "APIGroupList"}, nil
+		}
 		hash := kube.StorageVersionHash(widgetResource.GroupVersion().WithKind("Widget"))
 		resources := []metav1.APIResource{{Name: "widgets", Kind: "Widget", Namespaced: true, StorageVersionHash: hash}, {Name: "widgets/status"}}
 		return object{"kind": "APIResourceList", "resources": resources}, nil
@@ -367,6 +392,10 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 		return nil, apierrors.NewNotFound(schema.GroupResource{Group: "coordination.k8s.io", Resource: "leases"}, req.name)
 	case "list volumeattachments":
 		return list([]object{}), nil
+	case "list pods":
+		return object{"kind": "PodList", "apiVersion": "v1", "metadata": metav1.ListMeta{ResourceVersion: "1"}}, nil
+	case "post selfsubjectaccessreviews":
+		return object{"status": object{"allowed": !s.deniesNodeWrites}}, nil
 	case "list widgets":
 		return list(slices.Collect(maps.Values(s.widgets))), nil
 	case "get widgets":
@@ -384,6 +413,8 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 		}
 		delete(s.removals, req.name)
 		return object{}, nil
+	case "list ghosts", "list topologyawarepolicies", "list balloonspolicies", "list templatepolicies", "list noderesourcetopologies":
+		return nil, errNotServed
 	case "get sweepreports":
 		return &s.report, nil
 	case "patch sweepreports":

@@ -1,11 +1,13 @@
 package simulation
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -59,6 +61,7 @@ type fixture struct {
 type process struct {
 	fixture *fixture
 	conn    *connection
+	handler http.Handler // serves the status page and the metrics
 	cancel  context.CancelFunc
 	done    chan error           // receives the result of Run
 	want    v1alpha1.AgentStatus // what the SweepReport should say about the agent
@@ -142,7 +145,7 @@ func (f *fixture) addEndpoint(node string) *discoveryv1.Endpoint {
 
 // writeConfig replaces the configuration file of the node's agent. extra holds additional top-level YAML fields. It
 // returns the configuration, or nil if that is invalid. Everything is enforced, including node recovery, unless extra
-// sets enforce.
+// sets enforce. $STATE stands for a directory of the node.
 func (f *fixture) writeConfig(node, extra string) *config.Config {
 	discovery := "service: {namespace: default, name: unstale}"
 	if f.peerIPs != nil {
@@ -167,6 +170,8 @@ entries:
 - {name: %s, resource: {group: example.com, version: v1, resource: widgets}, paths: [{path: status.nodes}], %s}
 %s
 `, f.endpoints[node].Addresses[0], discovery, cmp.Or(f.targetName, "widgets"), f.targetConfig, extra)
+
+	content = bytes.ReplaceAll(content, []byte("$STATE"), []byte(filepath.Join(f.dir, "state", node)))
 
 	// Replace the file atomically, so that a running agent never reads a partial one.
 	file := filepath.Join(f.dir, node)
@@ -232,7 +237,7 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 	}
 
 	ctx, cancel := context.WithCancel(f.Context())
-	p.cancel = cancel
+	p.cancel, p.handler = cancel, a.Handler()
 	f.agents[node] = p
 	go func() { p.done <- a.Run(ctx) }()
 }
@@ -407,12 +412,12 @@ func compare[T any](subject string, got, want T) error {
 	return fmt.Errorf("%s: got %+v, want %+v", subject, got, want)
 }
 
-// hasState holds if the SweepReport has the given state, and a Ready condition that is True only if that is healthy.
+// hasState holds if the SweepReport has the given state, and a Ready condition that is True only for OK and Partial.
 func (f *fixture) hasState(want v1alpha1.State) condition {
 	return func() error {
 		state, message := f.report.Status.State(time.Now())
 		ready := meta.IsStatusConditionTrue(f.report.Status.Conditions, v1alpha1.ConditionReady)
-		return errors.Join(compare("state ("+message+")", state, want), compare("Ready", ready, want == v1alpha1.OK))
+		return errors.Join(compare("state ("+message+")", state, want), compare("Ready", ready, want == v1alpha1.OK || want == v1alpha1.Partial))
 	}
 }
 

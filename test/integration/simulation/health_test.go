@@ -216,15 +216,11 @@ func TestNoResultIsInheritedFromDeadAgents(t *testing.T) {
 
 // TestForbiddenClearsWithNextSuccess verifies that a 403 is reported, and only until a reconcile succeeds.
 func TestForbiddenClearsWithNextSuccess(t *testing.T) {
-	for name, resolve := range map[string]func(*fixture){
-		"permission granted": func(f *fixture) { f.inject = nil },
-		"paused": func(f *fixture) {
-			for node := range f.agents {
-				f.writeConfig(node, "paused: true")
-			}
-		},
+	for want, resolve := range map[v1alpha1.State]func(*fixture){
+		v1alpha1.OK:      func(f *fixture) { f.inject = nil },
+		v1alpha1.Partial: func(f *fixture) { f.reconfigureAll("paused: true") },
 	} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(string(want), func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
 				nodes := f.startCluster(3)
 				f.injectOn("patch widgets", fault{err: errForbidden})
@@ -233,7 +229,7 @@ func TestForbiddenClearsWithNextSuccess(t *testing.T) {
 				f.consistently(10*time.Second, f.hasState(v1alpha1.Forbidden), f.isOwnedBy(nodes...))
 
 				resolve(f)
-				f.eventually(30*time.Second, f.isReady, f.isOwnedBy(nodes...))
+				f.eventually(30*time.Second, f.hasState(want), f.isOwnedBy(nodes...))
 			})
 		})
 	}

@@ -15,6 +15,7 @@ import (
 	utilruntime "k8s.io/apimachinery/pkg/util/runtime"
 	"k8s.io/klog/v2"
 
+	"github.com/unstale/unstale/cmd/unstale/app"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -22,7 +23,14 @@ const gracePeriod = time.Minute
 
 var raceEnabled bool // set in race_test.go
 
+// cliEnv makes the test binary act as the unstale command.
+const cliEnv = "UNSTALE_TEST_CLI"
+
 func TestMain(m *testing.M) {
+	if os.Getenv(cliEnv) != "" {
+		os.Exit(app.Main(app.BuildInfo{}))
+	}
+
 	// A default handler rate-limits errors with a global timestamp, and would sleep for decades on the fake clock.
 	utilruntime.ErrorHandlers = nil
 	klog.SetLogger(logr.Discard())

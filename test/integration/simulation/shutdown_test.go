@@ -360,8 +360,11 @@ func TestShutdownKeepsEntries(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
 				f.extraConfig, f.targetConfig = test.extra, test.target
+				const node = "stopping"
 				f.addNodes("other")
-				node := f.startCluster(1)[0]
+				f.start(time.Hour, node)
+				f.advance(time.Minute)
+				f.expect(f.isOwnedBy(node))
 				f.deleteNode(node)
 				f.stopCleanly(node)
 				f.expect(f.hasEntries(node), f.hasRequests("patch widgets", 0))
@@ -381,7 +384,7 @@ func TestClearOnStopFollowsRequestersMode(t *testing.T) {
 		f.writeConfig("resumed", "paused: true")
 		f.reconfigure("reports", "enforce: []")
 		f.reconfigure("resumed", "paused: false")
-		f.expect(f.isOwnedBy(nodes...), f.isReady)
+		f.expect(f.isOwnedBy(nodes...), f.hasState(v1alpha1.Partial))
 
 		f.stopCleanly("reports", "paused", "resumed")
 		f.expect(f.hasEntries(nodes[0], "reports", "paused"), f.hasNoEntries("resumed"))

@@ -68,6 +68,19 @@ spec:
           status:
             description: Status is written by the agents.
             properties:
+              absentAgents:
+                additionalProperties:
+                  description: State is the reason for the health of a target, or
+                    of all agents.
+                  type: string
+                description: AbsentAgents lists the agents that should be running,
+                  but are not known to be, by node name or, for static peers, by address.
+                  The state is AgentsUnreachable if the pod is ready, but gossip cannot
+                  reach it. With kernel tables, it is NotSwept if the Node is Ready
+                  and the pod has not been for two minutes, and Pending until that
+                  is known.
+                type: object
+                x-kubernetes-map-type: atomic
               blocked:
                 default: 0
                 description: Blocked is the number whose Node is deleted, but that
@@ -75,10 +88,10 @@ spec:
                 format: int64
                 type: integer
               conditions:
-                description: Conditions holds the Ready condition, which is True,
-                  False or Unknown if the agents are Healthy, Degraded or Unknown.
-                  Its reason is the most severe state of the agents and targets. It
-                  is current only if lastHeartbeatTime is recent.
+                description: Conditions holds the Ready condition, whose reason is
+                  the most severe state of the agents and targets. It is True for
+                  OK and Partial, Unknown for Pending and NoAgents, and otherwise
+                  False. It is current only if lastHeartbeatTime is recent.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -177,8 +190,8 @@ spec:
                     Enforce permits writes.
                   type: string
                 description: KernelTables holds the mode of each kernel table in the
-                  reporter's configuration, for Linux and Windows. Their results are
-                  not reported.
+                  reporter's configuration, for the operating systems on which agents
+                  run. For their results, see nodes.
                 type: object
                 x-kubernetes-map-type: atomic
               lastHeartbeatTime:
@@ -198,7 +211,8 @@ spec:
                 type: string
               nodes:
                 additionalProperties:
-                  description: AgentStatus describes the configuration of one agent.
+                  description: AgentStatus describes the configuration and the kernel
+                    tables of one agent.
                   properties:
                     applied:
                       description: Applied is false if the agent rejected the latest
@@ -213,6 +227,13 @@ spec:
                         the agent has applied since it started.
                       format: int64
                       type: integer
+                    kernelState:
+                      description: KernelState is Pending until each of the node's
+                        kernel tables has a result, Unavailable if one fails, and
+                        NotInstalled if a name in enforce has none of its tables on
+                        the node. It is omitted if the tables work, or if none is
+                        configured.
+                      type: string
                     missing:
                       description: Missing is true if the agent has left gossip without
                         shutting down, as when its node fails. Its entry is removed

@@ -18,17 +18,22 @@ groups:
       description: >-
         Either no agent is running, or Prometheus cannot reach http.metricsAddress, which defaults to 127.0.0.1:9811.
 
-  - alert: UnstaleNoActiveAgents
-    expr: sum by (cluster, job) (unstale_active) == 0
-    for: 10m
+  # The 2m range bridges a change of reporter. The second term covers agents of which none reports. A hold has its own alert.
+  - alert: UnstaleNotHealthy
+    expr: |
+      min by (cluster, job) (min_over_time(unstale_healthy{state!="TooManyStale"}[2m])) == 0
+      or
+      (count by (cluster, job) (unstale_build_info) unless on (cluster, job) unstale_healthy)
+    for: 15m
     labels: {severity: warning}
     annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalenoactiveagents
-      summary: No unstale agent is active, so no target is swept.
-      description: An agent is ineligible if it cannot read Nodes, or sees fewer than half of the expected agents. Check the Ready condition of the SweepReport and the agents' logs.
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalenothealthy
+      summary: Some of unstale's jobs are failing or paused.
+      description: Run "unstale status", which names the cause.
 
+  # This rule and UnstaleGossipDegraded cover faults that the agents work around. UnstaleNotHealthy covers the others.
   - alert: UnstaleAgentsIneligible
-    expr: count by (cluster, job) (unstale_eligible == 0) > 0 and sum by (cluster, job) (unstale_active) > 0
+    expr: count by (cluster, job) (unstale_eligible == 0) and on (cluster, job) unstale_healthy == 1
     for: 15m
     labels: {severity: warning}
     annotations:
@@ -36,17 +41,7 @@ groups:
       summary: "{{ $value }} unstale agents are ineligible for election."
       description: An agent is ineligible if it cannot read Nodes, or sees fewer than half of the expected agents. Other agents own its resources. The query unstale_eligible == 0 lists the ineligible agents.
 
-  # The 2m ranges bridge a change of owner.
-  - alert: UnstaleTargetFailing
-    expr: max by (cluster, job, target, state) (max_over_time(unstale_target_state{state!~"OK|NotInstalled|TooManyStale"}[2m]))
-    for: 15m
-    labels: {severity: warning}
-    annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletargetfailing
-      summary: "Sweeps of target {{ $labels.target }} are failing with state {{ $labels.state }}."
-      description: >-
-        Run "unstale status" to see the error and any missing RBAC rule. For a kernel table, check the log of the agent on the affected node. "unstale explain {{ $labels.state }}" describes the state.
-
+  # The 2m range bridges a change of owner.
   - alert: UnstaleTooManyStaleEntries
     expr: max by (cluster, job, target) (max_over_time(unstale_target_state{state="TooManyStale"}[2m]))
     for: 5m
@@ -56,19 +51,6 @@ groups:
       summary: "Removals from target {{ $labels.target }} are held because maxStale is exceeded."
       description: >-
         Removal is delayed by one hour. If Nodes were deleted by mistake or etcd was restored from an old backup, restore the Nodes or set paused to true before then.
-
-  # The range must exceed sweepInterval. This rule resolves with the first sweep.
-  - alert: UnstaleTargetNotSwept
-    expr: |
-      sum by (cluster, job, target) (increase(unstale_sweeps_total[15m])) == 0
-      and on (cluster, job, target) unstale_sweep_interval_seconds
-    for: 15m
-    labels: {severity: warning}
-    annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletargetnotswept
-      summary: "Target {{ $labels.target }} has not been swept for 30 minutes."
-      description: >-
-        Check the logs of its owners, which the SweepReport lists in status.targets[].owners. An unknown owner means that the gossip key is compromised. If sweepInterval exceeds 10 minutes, increase the range of this rule.
 
   - alert: UnstaleHighRemovalRate
     expr: |
@@ -96,7 +78,9 @@ groups:
         Run "unstale plan", with --config for your own targets, to see what keeps each one, such as a finalizer, an owner or a report-only target.
 
   - alert: UnstaleGossipDegraded
-    expr: sum by (cluster, job, problem) (increase(unstale_gossip_problems_total[5m])) > 0
+    expr: |
+      sum by (cluster, job, problem) (increase(unstale_gossip_problems_total[5m])) > 0
+      and on (cluster, job) unstale_healthy == 1
     for: 15m
     labels: {severity: warning}
     annotations:
@@ -104,16 +88,6 @@ groups:
       summary: "unstale agents are reporting the gossip problem {{ $labels.problem }}."
       description: >-
         The logs of the affected agents name the peer and suggest a fix.
-
-  - alert: UnstaleConfigReloadFailed
-    expr: count by (cluster, job) (unstale_config_last_reload_successful == 0) > 0
-    for: 5m
-    labels: {severity: warning}
-    annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaleconfigreloadfailed
-      summary: "{{ $value }} unstale agents failed to reload their configuration."
-      description: >-
-        They are paused until the file is valid again. Check their logs, or run "unstale validate FILE", to see the errors.
 
   # This rule has no "for", because the taint can follow two minutes after its announcement.
   - alert: UnstaleNodeRecoveryUpcoming

@@ -1,0 +1,105 @@
+package report
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/internal/deadline"
+	"github.com/unstale/unstale/status/kube"
+)
+
+// maxNodeReads limits the Nodes that are read in one HeartbeatInterval, because thousands can be down at once.
+const maxNodeReads = 10
+
+// unservedNodes tracks the nodes whose agent pods are not ready. The zero value has none.
+type unservedNodes struct {
+	byName   map[string]*unservedNode
+	lastRead time.Time // when the last batch of Nodes was read
+}
+
+type unservedNode struct {
+	readAfter time.Time      // when its Node should next be read
+	state     v1alpha1.State // Pending, NotSwept, or empty if the Node is down
+}
+
+// findAbsentAgents returns the states for status.absentAgents. An agent whose pod is not ready
+// matters only if it has kernel tables to scrub, because the other agents take over the rest of its work.
+func (r *Reporter) findAbsentAgents(ctx context.Context, in *syncInput) map[string]v1alpha1.State {
+	hasTables := len(r.kernelTables(in)) > 0
+	unserved := map[string]*unservedNode{}
+	for name := range r.opts.Elector.NotServing() {
+		member, isMember := r.opts.Cluster.Member(name)
+		reportsTables := isMember && member.Kernel != gossip.KernelPending
+		if !hasTables || reportsTables {
+			continue
+		}
+		// A new pod has as long to become ready as a new owner has to take over.
+		unserved[name] = cmp.Or(r.unserved.byName[name], &unservedNode{readAfter: in.now.Add(handOverTimeout), state: v1alpha1.Pending})
+	}
+	r.unserved.byName = unserved
+	r.readUnservedNodes(ctx, in.now)
+
+	absent := map[string]v1alpha1.State{}
+	for name, node := range unserved {
+		if node.state != "" {
+			absent[name] = node.state
+		}
+	}
+	for _, name := range in.state.Unreachable {
+		absent[name] = v1alpha1.AgentsUnreachable
+	}
+	return absent
+}
+
+// setAbsentAgents keeps the finding of a former owner until this one has read the Node itself.
+func setAbsentAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
+	absent := maps.Clone(in.absent)
+	for name, state := range absent {
+		if state == v1alpha1.Pending && s.AbsentAgents[name] == v1alpha1.NotSwept {
+			absent[name] = v1alpha1.NotSwept
+		}
+	}
+	s.AbsentAgents = absent
+}
+
+// readUnservedNodes reads the Nodes that have been due for the longest time. One that cannot be read keeps its state.
+func (r *Reporter) readUnservedNodes(ctx context.Context, now time.Time) {
+	nodes := r.unserved.byName
+	due := slices.DeleteFunc(slices.Collect(maps.Keys(nodes)), func(name string) bool { return now.Before(nodes[name].readAfter) })
+	if len(due) == 0 || now.Sub(r.unserved.lastRead) < v1alpha1.HeartbeatInterval {
+		return
+	}
+	r.unserved.lastRead = now
+	slices.SortFunc(due, func(a, b string) int { return nodes[a].readAfter.Compare(nodes[b].readAfter) })
+
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
+	defer cancel()
+	for _, name := range due[:min(len(due), maxNodeReads)] {
+		var node corev1.Node
+		if err := r.opts.Client.Get(ctx, kube.Ref{Resource: kube.Nodes, Name: name}, &node); err == nil || kube.IsNotFound(err) {
+			nodes[name].state = stateWithoutAgent(&node, now)
+		}
+		nodes[name].readAfter = now
+	}
+}
+
+// stateWithoutAgent returns NotSwept for a Node that runs pods, and "" for one that is down, which leaves nothing to scrub.
+func stateWithoutAgent(node *corev1.Node, now time.Time) v1alpha1.State {
+	for _, condition := range node.Status.Conditions {
+		if condition.Type != corev1.NodeReady || condition.Status != corev1.ConditionTrue {
+			continue
+		}
+		if now.Sub(condition.LastTransitionTime.Time).Abs() < v1alpha1.HeartbeatInterval/2 {
+			return v1alpha1.Pending // after a reboot, the Node is Ready before its pods are
+		}
+		return v1alpha1.NotSwept
+	}
+	return ""
+}

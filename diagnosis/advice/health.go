@@ -1,0 +1,27 @@
+package advice
+
+import (
+	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
+)
+
+// HealthStep returns what to do about the most severe problem of the agents themselves, or "" if they have none. state is
+// that of the report. The messages of the targets say what to do about those.
+func HealthStep(report *v1alpha1.SweepReportStatus, state v1alpha1.State) string {
+	nodes := report.NodesByState()
+	switch {
+	case state == v1alpha1.NoAgents || state.Health() == v1alpha1.Healthy:
+		return ""
+	case state == v1alpha1.AgentsUnreachable || len(nodes[v1alpha1.AgentsUnreachable]) > 0:
+		return verdict.LookupHelp(string(v1alpha1.AgentsUnreachable)).Advice
+	case len(nodes[v1alpha1.Unavailable]) > 0:
+		return "To see why scrubbing fails, search the log of the agent on " + nodes[v1alpha1.Unavailable][0] + ` for "target state changed".`
+	case len(nodes[v1alpha1.NotSwept]) > 0:
+		return "To see why the agent's pod on " + nodes[v1alpha1.NotSwept][0] + " is not ready, read its Events and its log."
+	case len(nodes[v1alpha1.ConfigurationRejected]) > 0:
+		return verdict.LookupHelp(string(v1alpha1.ConfigurationRejected)).Advice
+	case len(report.PausedAgents()) > 0:
+		return "When it is safe to resume, remove `paused: true` from the configuration. With the chart, that is config.paused."
+	}
+	return ""
+}
