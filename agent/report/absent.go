@@ -32,16 +32,12 @@ type unservedNode struct {
 // findAbsentAgents returns the states for status.absentAgents. An agent whose pod is not ready
 // matters only if it has kernel tables to scrub, because the other agents take over the rest of its work.
 func (r *Reporter) findAbsentAgents(ctx context.Context, in *syncInput) map[string]v1alpha1.State {
-	hasTables := len(r.kernelTables(in)) > 0
 	unserved := map[string]*unservedNode{}
-	for name := range r.opts.Elector.NotServing() {
-		member, isMember := r.opts.Cluster.Member(name)
-		reportsTables := isMember && member.Kernel != gossip.KernelPending
-		if !hasTables || reportsTables {
-			continue
+	if len(r.kernelTables(in)) > 0 {
+		for name := range r.opts.Elector.NotServing() {
+			// A new pod has as long to become ready as a new owner has to take over.
+			unserved[name] = cmp.Or(r.unserved.byName[name], &unservedNode{readAfter: in.now.Add(handOverTimeout), state: v1alpha1.Pending})
 		}
-		// A new pod has as long to become ready as a new owner has to take over.
-		unserved[name] = cmp.Or(r.unserved.byName[name], &unservedNode{readAfter: in.now.Add(handOverTimeout), state: v1alpha1.Pending})
 	}
 	r.unserved.byName = unserved
 	r.readUnservedNodes(ctx, in.now)
@@ -72,7 +68,15 @@ func setAbsentAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 // readUnservedNodes reads the Nodes that have been due for the longest time. One that cannot be read keeps its state.
 func (r *Reporter) readUnservedNodes(ctx context.Context, now time.Time) {
 	nodes := r.unserved.byName
-	due := slices.DeleteFunc(slices.Collect(maps.Keys(nodes)), func(name string) bool { return now.Before(nodes[name].readAfter) })
+	var due []string
+	for name, node := range nodes {
+		// An agent that has checked its tables is about to be ready. It keeps its state until then, because it may crash again.
+		member, isMember := r.opts.Cluster.Member(name)
+		isStarting := isMember && member.Kernel != gossip.KernelPending
+		if !isStarting && !now.Before(node.readAfter) {
+			due = append(due, name)
+		}
+	}
 	if len(due) == 0 || now.Sub(r.unserved.lastRead) < v1alpha1.HeartbeatInterval {
 		return
 	}

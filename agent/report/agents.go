@@ -183,14 +183,18 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 		}
 		delete(r.stopped, m.Name) // the agent has restarted, or never stopped
 
-		_, hasKey := s.Nodes[m.Name]
+		previous, hasKey := s.Nodes[m.Name]
+		kernelState := kernelStates[m.Kernel]
+		if kernelState == v1alpha1.Pending {
+			kernelState = cmp.Or(previous.KernelState, kernelState) // a reload or a crash does not end a problem
+		}
 		if hasKey || in.running.Has(m.Name) {
 			agents[m.Name] = v1alpha1.AgentStatus{
 				ConfigHash:  hex.EncodeToString(m.ConfigHash[:]),
 				Generation:  int64(m.ConfigGeneration),
 				Applied:     !m.ConfigRejected,
 				Paused:      m.ConfigPaused,
-				KernelState: kernelStates[m.Kernel],
+				KernelState: kernelState,
 			}
 		}
 	}

@@ -131,12 +131,39 @@ func TestVerdict(t *testing.T) {
 			run: func(f *fixture) {
 				f.startScrubbing(11)
 				f.writeConfig("node-7", kernelConfig("$STATE", "runtimeEndpoint: /nonexistent/cri.sock"))
+				f.eventually(time.Minute, f.hasState(v1alpha1.Partial))
+
+				f.always(f.isNotHealthy)
+				inject := f.inject
+				f.inject = func(req request) fault {
+					if req.action == "list pods" {
+						return fault{delay: 20 * time.Second} // the new configuration has no result for a while
+					}
+					return inject(req)
+				}
+				f.writeConfig("node-7", kernelConfig("$STATE", "runtimeEndpoint: /nonexistent/other.sock"))
 			},
 			want: v1alpha1.Partial, output: "kernel scrubbing fails on: node-7",
 		},
 		"two agents of three crash": {
 			run:  func(f *fixture) { f.startScrubbing(3); f.crash("node-1", "node-2") },
 			want: v1alpha1.NotSwept, within: 4 * time.Minute, output: "Ready Nodes: node-1, node-2",
+		},
+		"an agent crashes soon after each start": {
+			run: func(f *fixture) {
+				node := without(f.startScrubbing(3), f.report.Status.Reporter)[0]
+				f.crash(node)
+				for restart := range 8 {
+					if restart == 4 {
+						f.always(f.isNotHealthy)
+					}
+					f.advance(80 * time.Second)
+					f.start(0, node)
+					f.advance(5 * time.Second)
+					f.crash(node)
+				}
+			},
+			want: v1alpha1.NotSwept, output: "no agent scrubs",
 		},
 		"one agent of three never starts": {
 			run: func(f *fixture) {

@@ -798,6 +798,8 @@ var mutants = []mutant{
 		"agent/report/absent.go", "< v1alpha1.HeartbeatInterval/2", "< 0"},
 	{"health: a new reporter remembers the crashed agents", simulation, "TestVerdict/an_agent_has_crashed,_and_the_reporter_changes",
 		"agent/report/absent.go", "absent[name] = v1alpha1.NotSwept", ""},
+	{"health: a reload does not end a failure", simulation, "TestVerdict/scrubbing_fails_on_one_node_of_eleven",
+		"agent/report/agents.go", "cmp.Or(previous.KernelState, kernelState)", "cmp.Or(kernelState, previous.KernelState)"},
 	{"health: other owners wait until the report has the unreachable agents", report, "TestReady",
 		"agent/report/conditions.go", " || len(in.state.Unreachable) > len(nodes[v1alpha1.AgentsUnreachable])", ""},
 	{"a partly swept target is Pending", report, "TestSumTargets",
