@@ -1,8 +1,7 @@
 // Package advice decides and words what an operator should do next about a node. It does no I/O.
 //
 //   - rules.go has the facts about a Node, its pods and its storage, and the order of the rules that apply to them.
-//   - steps.go has each of those rules, with the text of its step.
-//   - finalizer.go has the rule for finalizers.
+//   - machines.go, pods.go, storage.go and finalizers.go have those rules by subject, with the text of their steps.
 //   - leftovers.go has the advice for the node's entries and objects, and for guesses.
 //   - hints.go chooses the sweeps and the nodes that the scan, why and status suggest.
 //   - recovery.go announces what node recovery is about to do.

@@ -12,7 +12,7 @@ import (
 // rules holds the steps of "why". A rule returns nil unless it applies.
 //
 // The order matters. The out-of-service taint frees pods and volumes in seconds, but only while the Node exists, and only a
-// machine that is off makes it safe.
+// machine that is off makes it safe. The times in the steps were measured with kube-controller-manager 1.34 at its defaults.
 var rules = []struct {
 	step func(*facts) *stuck.Step
 	requirement
@@ -82,6 +82,14 @@ func NextStep(n *stuck.Node, findings []storage.Finding, cluster Cluster) *stuck
 		}
 	}
 	return nil
+}
+
+func readEverything() *stuck.Step {
+	return &stuck.Step{
+		Action: stuck.ReadEverything,
+		Instruction: "Look at the whole cluster: without --namespace or --selector, and with permission to list all pods and storage " +
+			"objects. The step depends on whether others are left on this node.",
+	}
 }
 
 // facts is all that the rules know about a node.

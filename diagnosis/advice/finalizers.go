@@ -5,12 +5,107 @@ import (
 	"slices"
 	"strings"
 
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/storage"
 	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status/document"
 )
+
+const (
+	goneForGood = ", and the machine is gone for good"
+	endMachine  = ", first end the machine at its provider, and remove its etcd member if it has one. Then remove that one finalizer"
+)
+
+func releasePod(f *facts) *stuck.Step {
+	p := first(f.Pods, func(p stuck.Pod) bool { return p.Held })
+	if p == nil {
+		return nil
+	}
+	var condition string
+	if f.Ready.Status != corev1.ConditionTrue {
+		condition = ", and the pod no longer runs or its machine is powered off"
+	}
+	step := removeFinalizer(p.String(), []string{"pod", p.Name, "--namespace=" + p.Namespace}, p.Finalizers[0], 0, condition)
+	step.Expect = "The pod disappears with its last finalizer. A forced deletion does not help."
+	return step
+}
+
+// releaseClaim follows deleteClaim, so every claim is terminating.
+func releaseClaim(f *facts) *stuck.Step {
+	if len(f.claimed) == 0 {
+		return nil
+	}
+	if v := first(f.claimed, func(v storage.LocalVolume) bool { return v.ClaimHolder != "" }); v != nil {
+		return &stuck.Step{
+			Action:      stuck.CheckFinalizer,
+			Instruction: "Claim " + v.Claim + " is terminating, and stays for as long as " + v.ClaimHolder + " uses it. Delete that pod once it is not needed.",
+			Expect:      "If the pod then stays too, run this command for its node.",
+		}
+	}
+	for _, v := range f.claimed {
+		if i := slices.IndexFunc(v.ClaimFinalizers, isRemovable); i >= 0 {
+			return removeFinalizer("claim "+v.Claim, claimRef(&v), v.ClaimFinalizers[i], i, goneForGood)
+		}
+	}
+	return &stuck.Step{
+		Action:      stuck.Wait,
+		Instruction: "Wait a minute. Kubernetes finishes deleting claim " + f.claimed[0].Claim + ", because no scheduled pod uses it.",
+		Expect:      checkControllerManager,
+	}
+}
+
+// releaseVolume follows deleteVolume, so every volume is terminating.
+func releaseVolume(f *facts) *stuck.Step {
+	if len(f.unclaimed) == 0 {
+		return nil
+	}
+	for _, v := range f.unclaimed {
+		if i := slices.IndexFunc(v.Finalizers, isRemovable); i >= 0 {
+			return removeFinalizer("PersistentVolume "+v.Name, []string{"pv", v.Name}, v.Finalizers[i], i, goneForGood)
+		}
+	}
+	return &stuck.Step{
+		Action:      stuck.Wait,
+		Instruction: "Wait a minute. Kubernetes finishes deleting PersistentVolume " + f.unclaimed[0].Name + ", because no claim is bound to it.",
+		Expect:      checkControllerManager,
+	}
+}
+
+func waitForController(f *facts) *stuck.Step {
+	if !f.JustDeleted || len(f.Finalizers) == 0 {
+		return nil
+	}
+	return &stuck.Step{
+		Action:      stuck.Wait,
+		Instruction: "Wait a few minutes. " + describeFinalizer("the Node", f.Finalizers[0]) + " That controller needs time to finish its cleanup.",
+		Expect:      "If the Node is still there 5 minutes after its deletion, another step follows.",
+	}
+}
+
+func releaseNode(f *facts) *stuck.Step {
+	if !f.unknown || len(f.Finalizers) == 0 {
+		return nil
+	}
+	step := removeFinalizer("the Node", []string{"node", f.Name}, f.Finalizers[0], 0, endMachine)
+	step.Expect = "The Node disappears with its last finalizer."
+	return step
+}
+
+// checkNodeFinalizer has no command, because the Node is still Ready.
+func checkNodeFinalizer(f *facts) *stuck.Step {
+	if len(f.Finalizers) == 0 {
+		return nil
+	}
+	return &stuck.Step{
+		Action: stuck.CheckFinalizer,
+		Instruction: checkController("the Node", f.Finalizers[0]) +
+			", drain the Node, end its machine at its provider, and remove its etcd member if it has one. Then remove that one finalizer.",
+		Expect: "The controller may only be waiting for a drain or a volume. Once the machine is off, its Node becomes Unknown, and the command for the finalizer follows.",
+	}
+}
 
 const etcdFinalizer = "wrangler.cattle.io/managed-etcd-controller"
 

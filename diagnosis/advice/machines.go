@@ -1,0 +1,257 @@
+package advice
+
+import (
+	"fmt"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/unstale/unstale/diagnosis/stuck"
+)
+
+const (
+	outOfService    = corev1.TaintNodeOutOfService + "=nodeshutdown:NoExecute"
+	nodeRecoveryURL = "https://github.com/unstale/unstale/blob/main/docs/concepts/node-recovery.md"
+)
+
+func untaint(f *facts) *stuck.Step {
+	if f.State != stuck.OutOfService {
+		return nil
+	}
+	return &stuck.Step{
+		Action:      stuck.Untaint,
+		Instruction: "The Node is Ready, but Kubernetes never removes the out-of-service taint. If the machine is back for good, remove it:",
+		Args:        []string{"taint", "node", f.Name, corev1.TaintNodeOutOfService + "-"},
+		Expect:      "The taint then no longer keeps pods off the Node.",
+	}
+}
+
+// checkDrain says nothing about the machine, because the Node is Ready, and its pods may be protected on purpose.
+func checkDrain(f *facts) *stuck.Step {
+	const maxListed = 10
+	if len(f.Undrained) == 0 {
+		return nil
+	}
+	pods := strings.Join(f.Undrained[:min(len(f.Undrained), maxListed)], ", ")
+	if more := len(f.Undrained) - maxListed; more > 0 {
+		pods += fmt.Sprintf(" and %d more", more)
+	}
+	step := &stuck.Step{
+		Action: stuck.CheckFinalizer,
+		Instruction: "The deletion of the Node may be waiting for what still runs on it: " + pods + ". Let that finish, or find out what keeps it " +
+			"from being evicted, such as a PodDisruptionBudget or the annotation karpenter.sh/do-not-disrupt.",
+		Expect: "If nothing protects a pod and it still stays, check the controller of the Node's finalizers, or drain the Node yourself. " +
+			"Other steps follow once these pods are gone.",
+	}
+	if p := first(f.Pods, isOverdue); p != nil {
+		step.Instruction += " " + notStopped(p)
+	}
+	return step
+}
+
+const doNotForce = "Do not taint the Node or force a deletion: a pod could run twice, and a volume could be detached while it is mounted."
+
+// checkKubelet never suggests powering off, because the Node is Ready, and its other pods work.
+func checkKubelet(f *facts) *stuck.Step {
+	p := first(f.Pods, isOverdue)
+	if p == nil {
+		return nil
+	}
+	return &stuck.Step{
+		Action:      stuck.RepairMachine,
+		Instruction: notStopped(p) + " Fix that cause, or restart the kubelet and the container runtime.",
+		Expect:      "The Node is Ready, so the pod may still run. " + doNotForce,
+	}
+}
+
+func repairMachine(f *facts) *stuck.Step {
+	if f.State != stuck.NotReady {
+		return nil
+	}
+	step := &stuck.Step{
+		Action:      stuck.RepairMachine,
+		Instruction: "Repair the machine, or power it off.",
+		Expect:      "Its kubelet reports, so the machine is on. " + doNotForce + " Once the machine is off, its Node becomes Unknown, and other steps follow.",
+	}
+	if f.mustStayOn() {
+		step = repairControlPlane(f)
+	}
+	switch {
+	case f.Tainted:
+		step.Instruction += " If it needs a pod that the out-of-service taint keeps away, remove the taint."
+	case f.Recent:
+		step.Instruction = "A node that is joining or restarting needs a few minutes. Act only if this one stays NotReady. " + step.Instruction
+	}
+	return step
+}
+
+func repairControlPlane(f *facts) *stuck.Step {
+	step := &stuck.Step{
+		Action: stuck.RepairMachine,
+		Instruction: rebooting(f) + "Leave the machine on, and repair its kubelet. The API server has answered although too few control plane Nodes are Ready, " +
+			"so the API server or etcd may still run on this machine.",
+		Expect: "Stopping that machine, or removing it from the cluster, can take the whole control plane down.",
+	}
+	if f.Outage != "" {
+		step.Action, step.HelpURL = stuck.CheckNetwork, stuck.HelpURL+"#many-nodes-at-once"
+		step.Instruction = "Check the network: " + f.Outage + ". " + step.Instruction
+	}
+	switch {
+	case f.AgentRuns && f.Tainted:
+		step.Expect += " Its unstale agent is still running, so remove the out-of-service taint now."
+	case f.isOutOfService():
+		step.Expect += " Node recovery has tainted the Node. If you know that the machine is already off, overwrite that taint with " +
+			outOfService + ", and other steps follow."
+	case f.unknown && !f.AgentRuns:
+		step.Expect += " If you know that the machine is already off, give its Node the taint " + outOfService + ", and other steps follow." + taintScope(f)
+	}
+	return step
+}
+
+func checkRenamedHost(f *facts) *stuck.Step {
+	step := &stuck.Step{
+		Action: stuck.CheckRenamedHost,
+		Instruction: "Check whether the host was renamed: the Node " + f.RenamedTo + " has the same address and system UUID, and its kubelet reports. " +
+			"If so, the machine is on, and its volumes may be mounted, so do not taint this Node.",
+		Expect: "Either restore the old hostname, which also makes its local volumes usable again, or reboot the machine and then delete this Node. " +
+			"If this is another machine, delete this Node once it is off.",
+		HelpURL: stuck.HelpURL + "#renamed-hosts",
+	}
+	if f.gone {
+		step.Instruction = "Check whether the host was renamed: the Node " + f.RenamedTo + " has a matching name or address, and its kubelet reports. " +
+			"If so, the machine is on, and its data is intact, so delete nothing."
+		step.Expect = "Restore the old hostname, or replace each local volume with one that names the new Node. " +
+			"If this was another machine, and it is gone for good, remove what is listed above by hand."
+	}
+	if f.ControlPlane {
+		step.Instruction += " Both Nodes may stand for one etcd member, so back up etcd and check its members before you delete either."
+	}
+	return step
+}
+
+func repairKubelet(f *facts) *stuck.Step {
+	step := &stuck.Step{
+		Action: stuck.RepairMachine,
+		Instruction: "The machine is on, because its unstale agent is still running. So its pods may be running too. " +
+			"Restart the kubelet and check its connection to the API server, or power the machine off.",
+		Expect: "Until then, free none of its pods or volumes: a second copy of a pod can corrupt data. " +
+			"Once the machine is off, its agent is reported as missing within a few minutes, and other steps follow.",
+	}
+	if f.Tainted {
+		step.Instruction += " If it stays on, remove the out-of-service taint now."
+	}
+	return step
+}
+
+func checkNetwork(f *facts) *stuck.Step {
+	if f.Outage == "" || f.Tainted || f.ShutDown {
+		return nil
+	}
+	return &stuck.Step{
+		Action:      stuck.CheckNetwork,
+		Instruction: "Check the network, the power and the control plane: " + f.Outage + ".",
+		Expect: "If they are only cut off, their pods still run. A taint or a deletion would start second copies, " +
+			"which can corrupt their volumes. Once you know that this machine is off, give its Node the taint " + outOfService + ", and other steps follow." +
+			taintScope(f),
+		HelpURL: stuck.HelpURL + "#many-nodes-at-once",
+	}
+}
+
+func taint(f *facts) *stuck.Step {
+	mayRun := first(f.Pods, func(p stuck.Pod) bool { return !p.Held || !p.Finished })
+	hasNothingToFree := mayRun == nil && len(f.attachments) == 0
+	if !f.unknown || f.Tainted || hasNothingToFree {
+		return nil
+	}
+	step := &stuck.Step{
+		Action: stuck.Taint,
+		Instruction: rebooting(f) + "Bring the machine back, or make sure that it is powered off. If it is only cut off, " +
+			"its pods will run twice and can corrupt data. Once it is off:",
+		Args:        []string{"taint", "node", f.Name, outOfService},
+		Expect:      "Kubernetes then frees the pods and their volumes in about 30 seconds. Do not delete the Node before then, or freeing a volume takes 7 minutes.",
+		CanLoseData: true,
+	}
+	if f.ShutDown {
+		step.Instruction = "The cloud provider reports that the machine is shut down. Start it again, or move its pods, which lose their emptyDir data:"
+	}
+	step.Expect += taintScope(f)
+	if len(f.claimed) > 0 {
+		step.Expect += " A pod with a local volume cannot move, and stays Pending."
+	}
+	if p := first(f.Pods, isPinned); p != nil {
+		step.Expect += " Remove nodeName from the template of " + p.String() + " first, or its controller creates pods here without pause."
+	}
+	return step
+}
+
+func deleteNode(f *facts) *stuck.Step {
+	if !f.unknown || f.Parked {
+		return nil
+	}
+	left := "No workload is left on the Node."
+	if f.onlyReturned() {
+		left = returning(&f.Pods[0]) + ". Removing the Node also ends that, and nothing else is left on it."
+	}
+	step := &stuck.Step{
+		Action:      stuck.DeleteNode,
+		Instruction: rebooting(f) + left + " If it is parked, annotate it with " + keepSetting + ". If the machine is gone for good",
+		Args:        []string{"delete", "node", f.Name, "--wait=false"},
+		Expect:      "What the node leaves behind then becomes stale.",
+	}
+	switch {
+	case f.Machine != "":
+		instruction, expect := describeMachineDeletion(f)
+		step.Action, step.Args, step.CanLoseData = stuck.DeleteMachine, nil, true
+		step.Instruction, step.Expect = step.Instruction+instruction, expect
+	case f.ControlPlane:
+		step.Instruction += removeEtcdMember + "Then:"
+	case f.Karpenter:
+		step.CanLoseData = true
+		step.Instruction += ", delete the Node. Karpenter then terminates the instance, and the data on its disks is lost:"
+	default:
+		step.Instruction += ":"
+	}
+	if f.Tainted {
+		step.Expect += " If you keep the Node and the machine returns, remove the out-of-service taint."
+	}
+	if !f.HasNodeRecovery && !f.ControlPlane { // node recovery never deletes those
+		step.Expect += " If Nodes die often, node recovery can take these steps for you:"
+		step.HelpURL = nodeRecoveryURL
+	}
+	return step
+}
+
+const removeEtcdMember = ", first remove its etcd member, if it has one: a dead member can keep a new one from joining. "
+
+// describeMachineDeletion continues the precondition of deleteNode. Deleting only the Node would leave a Machine that nothing replaces.
+func describeMachineDeletion(f *facts) (instruction, expect string) {
+	product, fallback := "Cluster API", "delete the Node."
+	switch {
+	case f.OpenShift && f.ControlPlane:
+		product, instruction = "OpenShift", removeEtcdMember+"Then delete the OpenShift Machine "+f.Machine+"."
+	case f.OpenShift:
+		product, instruction = "OpenShift", ", delete the OpenShift Machine "+f.Machine+"."
+	default:
+		instruction = ", delete the Cluster API Machine " + f.Machine + " in the management cluster."
+		if f.ControlPlane { // Cluster API removes the member when it deletes a Machine
+			fallback = "remove the etcd member if it is still there, and delete the Node."
+		}
+	}
+	return instruction + " If that Machine no longer exists, " + fallback,
+		product + " destroys the machine of a deleted Machine, with the data on its disks, and deletes the Node."
+}
+
+func taintScope(f *facts) string {
+	if f.Complete {
+		return ""
+	}
+	return " The taint affects the pods of every namespace, including those that were not read."
+}
+
+func rebooting(f *facts) string {
+	saysOff := f.ShutDown || f.Tainted
+	if f.unknown && f.Recent && !saysOff {
+		return "The machine may only be rebooting, so give it a few minutes. "
+	}
+	return ""
+}

@@ -1,0 +1,152 @@
+package advice
+
+import (
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/unstale/unstale/diagnosis/stuck"
+)
+
+func notStopped(p *stuck.Pod) string {
+	return "The kubelet has not stopped " + p.String() + ". Its log says why."
+}
+
+func deleteToleratingPod(f *facts) *stuck.Step {
+	p := first(f.Pods, func(p stuck.Pod) bool { return tolerates(p) && !hasReturned(p) && !p.Pinned })
+	if !f.isOutOfService() || p == nil {
+		return nil
+	}
+	step := &stuck.Step{
+		Action: stuck.DeletePod,
+		Instruction: "The taint does not evict " + p.String() + ". If the machine is only cut off, " +
+			"the pod will run twice and can corrupt its data. If it is powered off:",
+		Args:        deletePodArgs(p),
+		Expect:      "Kubernetes then frees the pod and its volumes in about 30 seconds.",
+		CanLoseData: true,
+	}
+	if p.Attracted {
+		step.Expect += " Its replacement can be scheduled onto this Node again, unless you first narrow the tolerations in its controller's pod template."
+	}
+	return step
+}
+
+func removeNodeName(f *facts) *stuck.Step {
+	p := first(f.Pods, isPinned)
+	if !f.hasNoKubelet() || p == nil {
+		return nil
+	}
+	step := &stuck.Step{
+		Action: stuck.RemoveNodeName,
+		Instruction: p.String() + " was created with this node in spec.nodeName, and so is each replacement. " +
+			"Remove nodeName from the pod template of " + workload(p) + ".",
+		Expect: "Kubernetes then removes the pods that are left here in about a minute." + changingTemplate(p),
+	}
+	if f.unknown && tolerates(*p) {
+		step.Instruction += " Once the template also no longer tolerates " + corev1.TaintNodeOutOfService + ", and if the machine is powered off:"
+		step.Args = deletePodArgs(p)
+	}
+	return step
+}
+
+func narrowToleration(f *facts) *stuck.Step {
+	p := first(f.Pods, hasReturned)
+	if !f.isOutOfService() || p == nil || f.onlyReturned() {
+		return nil
+	}
+	return &stuck.Step{
+		Action:      stuck.NarrowToleration,
+		Instruction: returning(p) + ". Once the template no longer tolerates " + corev1.TaintNodeOutOfService + ", and if the machine is powered off:",
+		Args:        deletePodArgs(p),
+		Expect:      "Its replacement then stays off this Node." + changingTemplate(p),
+	}
+}
+
+const checkControllerManager = "If nothing has changed after 5 minutes, check kube-controller-manager."
+
+func waitForPods(f *facts) *stuck.Step {
+	if !f.gone || len(f.Pods) == 0 {
+		return nil
+	}
+	step := &stuck.Step{
+		Action:      stuck.Wait,
+		Instruction: "Wait a minute. Kubernetes deletes these pods by itself. If the machine is still on, power it off, or they can run twice.",
+		Expect:      checkControllerManager,
+	}
+	if len(f.attachments) > 0 {
+		step.Expect += " Their volumes stay attached for 6 minutes more. Run this command again once the pods are gone, to free the volumes sooner."
+	}
+	return step
+}
+
+// changeSelector follows deleteNode, so the Node is deleted or parked. It has no command, because the pod is probably pinned to
+// data on that machine.
+func changeSelector(f *facts) *stuck.Step {
+	if len(f.SelectedBy) == 0 {
+		return nil
+	}
+	p := &f.SelectedBy[0]
+	change := "delete the pod, and create it again with another node selector or affinity."
+	if !p.Controller.Empty() {
+		change = "change the node selector or affinity in the pod template of " + workload(p) + ", or delete that workload. " +
+			"If an operator manages it, replace that member as the operator documents."
+	}
+	restore := "Bring the machine back."
+	if f.State == stuck.NotFound {
+		restore = "Nothing shows that a Node had it, so check the selector for a typo. If it was a node, bring the machine back."
+	}
+	return &stuck.Step{
+		Action:      stuck.ChangeSelector,
+		Instruction: p.String() + " selects this hostname, so it can run on no other node. " + restore + " If it is gone for good, " + change,
+		Expect:      "On another node, the pod lacks any data that it had on local disks." + changingTemplate(p),
+	}
+}
+
+func deleteEarlierPod(f *facts) *stuck.Step {
+	if f.State != stuck.Replaced || len(f.Pods) == 0 {
+		return nil
+	}
+	p := first(f.Pods, func(p stuck.Pod) bool { return !p.Terminating })
+	if p == nil {
+		return &stuck.Step{
+			Action:      stuck.Wait,
+			Instruction: "Wait a few minutes, while the kubelet removes these pods.",
+			Expect:      "If they are still there 5 minutes after their deadline, read the kubelet's log.",
+		}
+	}
+	return &stuck.Step{
+		Action: stuck.DeletePod,
+		Instruction: "The addresses of these pods suggest an earlier Node of this name. Deleting a pod loses its emptyDir data. " +
+			"If " + p.String() + " is unreachable:",
+		Args:        deletePodArgs(p),
+		Expect:      "Its controller then replaces it. Nothing recreates a pod that has no controller.",
+		CanLoseData: true,
+	}
+}
+
+func returning(p *stuck.Pod) string {
+	return p.String() + " has not started. It tolerates the Node's taints, so each replacement can be scheduled here again. " +
+		"Narrow the tolerations in the pod template of " + workload(p) + ", and then delete the pod"
+}
+
+// workload names the object whose template the operator must change.
+func workload(p *stuck.Pod) string {
+	switch p.Controller {
+	case stuck.ReplicaSetKind:
+		return "its Deployment or ReplicaSet"
+	case stuck.JobKind:
+		return "its Job or CronJob"
+	}
+	return "its " + p.Controller.Kind
+}
+
+// changingTemplate returns a sentence for the controllers that go on with the old template.
+func changingTemplate(p *stuck.Pod) string {
+	return map[schema.GroupKind]string{
+		stuck.ReplicaSetKind: " If the Deployment's old ReplicaSet still creates pods, delete that ReplicaSet.",
+		stuck.JobKind:        " The template of a Job cannot be changed, so delete the Job and create it again.",
+	}[p.Controller]
+}
+
+func deletePodArgs(p *stuck.Pod) []string {
+	return []string{"delete", "pod", p.Name, "--namespace=" + p.Namespace, "--wait=false"}
+}
