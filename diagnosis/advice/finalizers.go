@@ -90,6 +90,7 @@ func releaseNode(f *facts) *stuck.Step {
 		return nil
 	}
 	step := removeFinalizer("the Node", []string{"node", f.Name}, f.Finalizers[0], 0, endMachine)
+	step.Instruction = nameOnlyCopies(f.OnlyCopies) + step.Instruction
 	step.Expect = "The Node disappears with its last finalizer."
 	return step
 }
@@ -101,9 +102,11 @@ func checkNodeFinalizer(f *facts) *stuck.Step {
 	}
 	return &stuck.Step{
 		Action: stuck.CheckFinalizer,
-		Instruction: checkController("the Node", f.Finalizers[0]) +
+		Instruction: nameOnlyCopies(f.OnlyCopies) + checkController("the Node", f.Finalizers[0]) +
 			", drain the Node, end its machine at its provider, and remove its etcd member if it has one. Then remove that one finalizer.",
-		Expect: "The controller may only be waiting for a drain or a volume. Once the machine is off, its Node becomes Unknown, and the command for the finalizer follows.",
+		Expect: "The controller may only be waiting for a drain or a volume. The machine's disks can also hold data that unstale does not see, " +
+			"such as that of hostPath volumes. Once the machine is off, its Node becomes Unknown, and the command for the finalizer follows.",
+		CanLoseData: true,
 	}
 }
 
@@ -125,23 +128,34 @@ func removeFinalizer(name string, ref []string, finalizer string, index int, con
 }
 
 // forHungDeletion returns the step for a custom resource, or nil if only Kubernetes' protections hold it. The step has a command
-// only if one of the nodes explains why the finalizer's controller would never act.
+// only if one of the nodes explains why the finalizer's controller would never act, and the object names no existing Node.
 func forHungDeletion(d *scan.HungDeletion, nodes []*scan.Node) *stuck.Step {
 	i := slices.IndexFunc(d.Finalizers, isRemovable)
 	if i < 0 {
 		return nil
 	}
-	mentionsLostNode := slices.ContainsFunc(nodes, func(n *scan.Node) bool {
-		return isLost(n) && slices.ContainsFunc(n.Mentions, func(m scan.Mention) bool { return m.Object == d.Object })
-	})
+	var mention *scan.Mention // of a lost node
+	var volumes []storage.LocalVolume
+	for _, n := range nodes {
+		if m := first(n.Mentions, func(m scan.Mention) bool { return m.Object == d.Object }); m != nil && isLost(n) {
+			mention = m
+			for _, finding := range n.Storage {
+				if finding.Volume != nil {
+					volumes = append(volumes, *finding.Volume)
+				}
+			}
+		}
+	}
 	step := &stuck.Step{Action: stuck.CheckFinalizer, Instruction: describeFinalizer(d.String(), d.Finalizers[i]) + " Check that controller."}
 	switch {
 	case d.Node != "":
 		step.Instruction += " The object is about the Node " + d.Node + ", which exists, so the controller may be waiting for something that still runs there."
-	case !mentionsLostNode:
+	case mention == nil:
 		step.Instruction += ` If it waits for a node that is gone, pass that node's name or address to "unstale why".`
+	case mention.ExistingNode != "": // without the finalizer, the garbage collector would delete what runs there
+		step.Instruction += " The object also names the Node " + mention.ExistingNode + ", which exists, so the controller may be protecting something that is still in use."
 	case d.Machine: // without its object, a machine that still runs is lost to its controller
-		step.Instruction = checkController(d.String(), d.Finalizers[i]) + endMachine + "."
+		step.Instruction = nameOnlyCopies(volumes) + checkController(d.String(), d.Finalizers[i]) + endMachine + "."
 	default:
 		step = removeFinalizer(d.String(), d.Kubectl("patch")[1:], d.Finalizers[i], i, "")
 	}

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/storage"
 	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/test/framework"
 )
@@ -19,17 +20,19 @@ func TestForLeftovers(t *testing.T) {
 		node           stuck.Node
 		guesses        []scan.Guess
 		machine        bool
+		storage        []storage.Finding
 		commands, says string
 	}{
 		{name: "gone", guesses: guess, commands: "patch edit"},
 		{name: "agent", node: stuck.Node{AgentRuns: true}, guesses: guess, says: "agent is still running"},
 		{name: "reporting Node", node: stuck.Node{RenamedTo: "well"}, guesses: guess, says: "Node well"},
 		{name: "machine", machine: true, says: "first end the machine"},
+		{name: "machine with data", machine: true, storage: []storage.Finding{{Kept: true, Volume: &storage.LocalVolume{Claim: "shop/db"}}}, says: "claim shop/db is only on"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			tc.node.Name, tc.node.State = "w", stuck.NotFound
 			result := &scan.Result{
-				Nodes:         []*scan.Node{{Node: tc.node, Mentions: []scan.Mention{{Object: object}}}},
+				Nodes:         []*scan.Node{{Node: tc.node, Storage: tc.storage, Mentions: []scan.Mention{{Object: object}}}},
 				PossiblyStale: tc.guesses,
 				HungDeletions: []scan.HungDeletion{{Object: object, Finalizers: []string{"example.com/f"}, Machine: tc.machine}},
 			}

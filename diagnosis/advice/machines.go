@@ -1,9 +1,6 @@
 package advice
 
 import (
-	"fmt"
-	"strings"
-
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/unstale/unstale/diagnosis/stuck"
@@ -28,17 +25,12 @@ func untaint(f *facts) *stuck.Step {
 
 // checkDrain says nothing about the machine, because the Node is Ready, and its pods may be protected on purpose.
 func checkDrain(f *facts) *stuck.Step {
-	const maxListed = 10
 	if len(f.Undrained) == 0 {
 		return nil
 	}
-	pods := strings.Join(f.Undrained[:min(len(f.Undrained), maxListed)], ", ")
-	if more := len(f.Undrained) - maxListed; more > 0 {
-		pods += fmt.Sprintf(" and %d more", more)
-	}
 	step := &stuck.Step{
 		Action: stuck.CheckFinalizer,
-		Instruction: "The deletion of the Node may be waiting for what still runs on it: " + pods + ". Let that finish, or find out what keeps it " +
+		Instruction: "The deletion of the Node may be waiting for what still runs on it: " + listFirst(f.Undrained) + ". Let that finish, or find out what keeps it " +
 			"from being evicted, such as a PodDisruptionBudget or the annotation karpenter.sh/do-not-disrupt.",
 		Expect: "If nothing protects a pod and it still stays, check the controller of the Node's finalizers, or drain the Node yourself. " +
 			"Other steps follow once these pods are gone.",
@@ -70,35 +62,43 @@ func repairMachine(f *facts) *stuck.Step {
 	}
 	step := &stuck.Step{
 		Action:      stuck.RepairMachine,
-		Instruction: "Repair the machine, or power it off.",
+		Instruction: rebooting(f) + "Repair the machine, or power it off.",
 		Expect:      "Its kubelet reports, so the machine is on. " + doNotForce + " Once the machine is off, its Node becomes Unknown, and other steps follow.",
 	}
-	if f.mustStayOn() {
-		step = repairControlPlane(f)
-	}
-	switch {
-	case f.Tainted:
+	if f.Tainted {
 		step.Instruction += " If it needs a pod that the out-of-service taint keeps away, remove the taint."
-	case f.Recent:
-		step.Instruction = "A node that is joining or restarting needs a few minutes. Act only if this one stays NotReady. " + step.Instruction
 	}
 	return step
 }
 
-func repairControlPlane(f *facts) *stuck.Step {
+// keepControlPlane replaces the step of any rule if the cluster may depend on the machine.
+func keepControlPlane(f *facts) *stuck.Step {
 	step := &stuck.Step{
 		Action: stuck.RepairMachine,
 		Instruction: rebooting(f) + "Leave the machine on, and repair its kubelet. The API server has answered although too few control plane Nodes are Ready, " +
 			"so the API server or etcd may still run on this machine.",
 		Expect: "Stopping that machine, or removing it from the cluster, can take the whole control plane down.",
 	}
-	if f.Outage != "" {
+	switch {
+	case f.State == stuck.Terminating:
+		step.Action = stuck.CheckFinalizer
+		step.Instruction = "Leave the machine on, and let its pods run. The Node belongs to the control plane, whose other Ready Nodes are no majority without it. " +
+			"To retire it, first repair or add control plane Nodes until they are."
+		step.Expect += " Other steps follow once the others are a majority, not counting those that are terminating too."
+		step.HelpURL = stuck.HelpURL + "#control-plane-nodes"
+	case f.RenamedTo != "":
+		renamed := checkRenamedHost(f)
+		step.Action, step.HelpURL = renamed.Action, renamed.HelpURL
+		step.Instruction = renamed.Instruction + " Leave the machine on, and restore its old hostname or repair its kubelet."
+	case f.Outage != "":
 		step.Action, step.HelpURL = stuck.CheckNetwork, stuck.HelpURL+"#many-nodes-at-once"
 		step.Instruction = "Check the network: " + f.Outage + ". " + step.Instruction
 	}
 	switch {
 	case f.AgentRuns && f.Tainted:
 		step.Expect += " Its unstale agent is still running, so remove the out-of-service taint now."
+	case f.Ready.Reports() && f.Tainted:
+		step.Expect += " Its kubelet reports, so remove the out-of-service taint now."
 	case f.isOutOfService():
 		step.Expect += " Node recovery has tainted the Node. If you know that the machine is already off, overwrite that taint with " +
 			outOfService + ", and other steps follow."
@@ -129,6 +129,9 @@ func checkRenamedHost(f *facts) *stuck.Step {
 	return step
 }
 
+// registerOrStop never says to power off the machine of a deleted Node, which may be running under a new name, or as the control plane.
+const registerOrStop = "Restart the kubelet, so that the Node registers again. If the Node is meant to be gone, stop its pods on that machine, including the agent."
+
 func repairKubelet(f *facts) *stuck.Step {
 	step := &stuck.Step{
 		Action: stuck.RepairMachine,
@@ -136,6 +139,11 @@ func repairKubelet(f *facts) *stuck.Step {
 			"Restart the kubelet and check its connection to the API server, or power the machine off.",
 		Expect: "Until then, free none of its pods or volumes: a second copy of a pod can corrupt data. " +
 			"Once the machine is off, its agent is reported as missing within a few minutes, and other steps follow.",
+	}
+	if f.gone {
+		step.Instruction = "The machine is on, because its unstale agent is still running. So its pods may be running too. " + registerOrStop
+		step.Expect = "Until then, free none of its pods or volumes: a second copy of a pod can corrupt data. " +
+			"Once its agent has stopped, that is reported within a few minutes, and other steps follow."
 	}
 	if f.Tainted {
 		step.Instruction += " If it stays on, remove the out-of-service taint now."
@@ -198,6 +206,9 @@ func deleteNode(f *facts) *stuck.Step {
 		Args:        []string{"delete", "node", f.Name, "--wait=false"},
 		Expect:      "What the node leaves behind then becomes stale.",
 	}
+	if f.Machine != "" || f.Karpenter {
+		step.Instruction = nameOnlyCopies(f.OnlyCopies) + step.Instruction
+	}
 	switch {
 	case f.Machine != "":
 		instruction, expect := describeMachineDeletion(f)
@@ -250,8 +261,11 @@ func taintScope(f *facts) string {
 
 func rebooting(f *facts) string {
 	saysOff := f.ShutDown || f.Tainted
-	if f.unknown && f.Recent && !saysOff {
+	switch {
+	case f.unknown && f.Recent && !saysOff:
 		return "The machine may only be rebooting, so give it a few minutes. "
+	case f.State == stuck.NotReady && f.Recent && !f.Tainted:
+		return "A node that is joining or restarting needs a few minutes. Act only if this one stays NotReady. "
 	}
 	return ""
 }

@@ -69,7 +69,7 @@ func waitForPods(f *facts) *stuck.Step {
 	}
 	step := &stuck.Step{
 		Action:      stuck.Wait,
-		Instruction: "Wait a minute. Kubernetes deletes these pods by itself. If the machine is still on, power it off, or they can run twice.",
+		Instruction: "Wait a minute. Kubernetes deletes these pods by itself. If the machine is still on, stop them there, or they can run twice.",
 		Expect:      checkControllerManager,
 	}
 	if len(f.attachments) > 0 {

@@ -2,7 +2,9 @@ package advice
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/storage"
@@ -13,10 +15,7 @@ import (
 //
 // The order matters. The out-of-service taint frees pods and volumes in seconds, but only while the Node exists, and only a
 // machine that is off makes it safe. The times in the steps were measured with kube-controller-manager 1.34 at its defaults.
-var rules = []struct {
-	step func(*facts) *stuck.Step
-	requirement
-}{
+var rules = []rule{
 	{untaint, 0},
 	{checkDrain, 0},
 	{checkKubelet, 0},
@@ -46,6 +45,11 @@ var rules = []struct {
 	{restoreLabels, 0},
 }
 
+type rule struct {
+	step func(*facts) *stuck.Step
+	requirement
+}
+
 // requirement is a set of conditions without which a rule's step is replaced by another.
 type requirement int
 
@@ -65,14 +69,17 @@ type Cluster struct {
 // NextStep returns the step of the first rule that applies to a node, or nil if there is nothing to do. findings is the
 // node's part of stuck.Result.Storage.
 func NextStep(n *stuck.Node, findings []storage.Finding, cluster Cluster) *stuck.Step {
-	f := newFacts(n, findings, cluster)
+	return firstStep(rules, newFacts(n, findings, cluster))
+}
+
+func firstStep(rules []rule, f *facts) *stuck.Step {
 	for _, rule := range rules {
 		switch step := rule.step(f); {
 		case step == nil:
+		case f.mustStayOn() && step.Action != stuck.Untaint: // no requirement, so that a new rule cannot forget it
+			return keepControlPlane(f)
 		case rule.requirement&machineOff != 0 && f.RenamedTo != "":
 			return checkRenamedHost(f)
-		case rule.requirement&machineOff != 0 && f.mustStayOn():
-			return repairControlPlane(f)
 		case rule.requirement&machineOff != 0 && f.AgentRuns:
 			return repairKubelet(f)
 		case rule.requirement&fullRead != 0 && !f.Complete:
@@ -167,6 +174,14 @@ func first[T any](all []T, matches func(T) bool) *T {
 		return &all[i]
 	}
 	return nil
+}
+
+func listFirst(names []string) string {
+	const maxListed = 10
+	if more := len(names) - maxListed; more > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxListed], ", "), more)
+	}
+	return strings.Join(names, ", ")
 }
 
 func isDetachable(a storage.Attachment) bool { return !a.Terminating && !a.Kept }

@@ -2,6 +2,7 @@ package advice
 
 import (
 	"fmt"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -185,6 +186,23 @@ func TestNextStep(t *testing.T) {
 		}
 	}
 
+	leaving := func(name, role string) part {
+		return func(f *fixture) { f.Node(name, role+", "+held, "True", time.Hour)() }
+	}
+	apiServers := func(addresses ...string) part { return func(f *fixture) { f.APIServers(addresses...) } }
+	unlabeled := host("w", "Unknown", "", "10.0.0.1", "")
+	sliceFails := func(code int, reason metav1.StatusReason) part {
+		return func(f *fixture) {
+			f.Proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+				if strings.Contains(r.URL.Path, "/endpointslices/") {
+					return apiserver.StatusFault(code, reason, "no")
+				}
+				return nil
+			})
+		}
+	}
+	const stayOn, retire = "Leave the machine on", "CheckFinalizer (data)"
+
 	for _, tc := range []struct {
 		name         string
 		parts        []part
@@ -224,6 +242,27 @@ func TestNextStep(t *testing.T) {
 		{name: "only server, shut down", parts: []part{w("Unknown", server, shutDown), pod("")}, want: taint},
 		{name: "worker of a silent server", parts: []part{dead, pod(""), others(1, "Unknown", 2*time.Hour, server)}, want: taint},
 
+		{name: "last server is deleted", parts: []part{leaving("w", server)}, want: "CheckFinalizer", says: stayOn, omit: "end its"},
+		{name: "last master is deleted", parts: []part{leaving("w", `labels: {node-role.kubernetes.io/master: ""}`), pod("")}, want: "CheckFinalizer", says: stayOn, omit: "drain"},
+		{name: "server is deleted while another is down", parts: []part{leaving("w", server), others(1, "True", 0, server), others(1, "Unknown", time.Hour, server)},
+			want: "CheckFinalizer", says: stayOn},
+		{name: "two of three servers are deleted", parts: []part{leaving("w", server), leaving("x", server), others(1, "True", 0, server)}, want: "CheckFinalizer", says: stayOn},
+		{name: "one of three servers is deleted", parts: []part{leaving("w", server), others(2, "True", 0, server)}, want: retire, says: "end its machine"},
+		{name: "last server is deleted and tainted", parts: []part{func(f *fixture) { applyNode(f, "w", "True", time.Hour, server+", "+held, outOfService, "")() }},
+			want: "Untaint: taint node w node.kubernetes.io/out-of-service-"},
+
+		{name: "API server without a role", parts: []part{unlabeled, apiServers("10.0.0.1")}, want: "RepairMachine", says: stayOn},
+		{name: "API server with an external IPv6 address", want: "RepairMachine", says: stayOn, parts: []part{apiServers("2001:db8::1"), func(f *fixture) {
+			applyNode(f, "w", "Unknown", time.Hour, "", "", `addresses: [{type: InternalIP, address: 10.0.0.1}, {type: ExternalIP, address: "2001:db8:0::1"}]`)
+		}}},
+		{name: "API server elsewhere", parts: []part{unlabeled, apiServers("10.0.0.10")}, want: deleteNode, omit: "etcd"},
+		{name: "API server among three", want: deleteNode, says: "etcd",
+			parts: []part{unlabeled, host("x", "True", "", "10.0.0.2", ""), others(1, "True", 0, server), apiServers("10.0.0.1", "10.0.0.2")}},
+		{name: "API server shares its address with workers", want: "RepairMachine", says: stayOn,
+			parts: []part{host("w", "Unknown", server, "10.0.0.1", ""), host("x", "True", "", "10.0.0.1", ""), host("z", "True", "", "10.0.0.1", ""), apiServers("10.0.0.1")}},
+		{name: "API servers are forbidden", parts: []part{unlabeled, apiServers("10.0.0.1"), sliceFails(403, metav1.StatusReasonForbidden)}, want: deleteNode},
+		{name: "API servers cannot be read", parts: []part{unlabeled, sliceFails(500, metav1.StatusReasonInternalError)}, want: "ReadEverything"},
+
 		{name: "renamed", parts: []part{host("w", "Unknown", "", "10.0.0.1", "u"), host("new", "True", "", "10.0.0.1", "u"), pod("")},
 			want: "CheckRenamedHost", says: "Node new", omit: "etcd"},
 		{name: "renamed server", parts: []part{host("w", "Unknown", etcd, "10.0.0.1", "u"), host("new", "True", etcd, "10.0.0.1", "u")},
@@ -238,14 +277,14 @@ func TestNextStep(t *testing.T) {
 		{name: "alias with a claim", parts: []part{local}, alias: true, want: "CheckRenamedHost", says: "w.example"},
 		{name: "alias with a volume", parts: []part{released}, alias: true, want: "CheckRenamedHost"},
 		{name: "alias with an attachment", parts: []part{attached}, alias: true, want: "CheckRenamedHost"},
-		{name: "alias with a pod", parts: []part{pod("")}, alias: true, want: "Wait"},
+		{name: "alias with a pod", parts: []part{pod("")}, alias: true, want: "Wait", says: "stop them there", omit: " off"},
 
 		{name: "agent with a pod", parts: []part{dead, pod("")}, agent: true, want: "RepairMachine", says: "agent", omit: "taint"},
 		{name: "agent, shut down", parts: []part{w("Unknown", "", shutDown), pod("")}, agent: true, want: "RepairMachine"},
 		{name: "agent, tainted", parts: []part{tainted, attached}, agent: true, want: "RepairMachine", says: "remove the out-of-service taint"},
 		{name: "agent with a tolerating pod", parts: []part{tainted, member(everything, running)}, agent: true, want: "RepairMachine"},
 		{name: "agent with a finalizer", parts: []part{forced}, agent: true, want: "RepairMachine"},
-		{name: "agent with an attachment", parts: []part{attached}, agent: true, want: "RepairMachine"},
+		{name: "agent with an attachment", parts: []part{attached}, agent: true, want: "RepairMachine", omit: " off"},
 		{name: "agent with a terminating claim", parts: []part{local, deleted(claims, "local", claimProtection+hold)}, agent: true, want: "RepairMachine"},
 		{name: "agent of a terminating Node", parts: []part{terminating("Unknown", etcdFinalizer)}, agent: true, want: "RepairMachine"},
 		{name: "agent of an empty Node", parts: []part{dead}, agent: true, want: "RepairMachine"},
@@ -379,9 +418,15 @@ func TestNextStep(t *testing.T) {
 		{name: "selected node", parts: []part{selected}, want: "ReselectNode: annotate pvc new --namespace=NS volume.kubernetes.io/selected-node-"},
 		{name: "selected node exists", parts: []part{ready, selected}},
 
-		{name: "terminating", parts: []part{terminating("True", "example.com/drain")}, want: "CheckFinalizer", says: "example.com/drain"},
+		{name: "terminating", parts: []part{terminating("True", "example.com/drain")}, want: retire, says: "example.com/drain", omit: "only on this"},
+		{name: "terminating with a kept claim", parts: []part{leaving("w", labeled), local, keptClaim}, want: retire, says: "/local is only on this machine"},
+		{name: "terminating with a released volume", parts: []part{leaving("w", labeled), released}, want: retire, says: "PersistentVolume local is only on"},
+		{name: "terminating with an unused volume", parts: []part{leaving("w", labeled), volume("Available", hostname, "w")}, want: retire, omit: "only on this"},
+		{name: "terminating with a replica", parts: []part{leaving("w", labeled), replica("True", "")}, want: retire, omit: "only on this"},
+		{name: "terminating and parked with a kept claim", want: remove("node w", "example.com/hold", 0), says: "/local is only on this machine",
+			parts: []part{func(f *fixture) { f.Node("w", labeled+", "+keep+", "+held, "Unknown", time.Hour)() }, local, keptClaim}},
 		{name: "terminating with idle pods", parts: []part{terminating("True", stuck.KarpenterFinalizer), daemonWith("none"), func(f *fixture) { f.Pod("job", "w", "", "", done) }},
-			want: "CheckFinalizer", says: "end its machine", omit: "Pod "},
+			want: retire, says: "end its machine", omit: "Pod "},
 		{name: "terminating with a workload", parts: []part{terminating("True", stuck.KarpenterFinalizer), pod("")}, want: "CheckFinalizer", says: "/db-0", omit: "machine"},
 		{name: "terminating with an overdue pod", parts: []part{terminating("True", "example.com/drain"), evicted("", "")}, want: "CheckFinalizer", says: "has not stopped", omit: "machine"},
 		{name: "terminating with a workload and a held pod", want: "CheckFinalizer", says: "/web",

@@ -157,6 +157,23 @@ func restoreLabels(f *facts) *stuck.Step {
 	}
 }
 
+// nameOnlyCopies returns the sentences that start a step which ends the machine of the volumes, or "" if there are none.
+func nameOnlyCopies(volumes []storage.LocalVolume) string {
+	var names []string
+	for _, v := range volumes {
+		if v.Claim != "" {
+			names = append(names, "claim "+v.Claim)
+		} else {
+			names = append(names, "PersistentVolume "+v.Name)
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return "The data of " + listFirst(names) + " is only on this machine's disks, and would be lost with it. " +
+		"Copy that data elsewhere first, unless it is not needed or the application can rebuild it. "
+}
+
 func claimRef(v *storage.LocalVolume) []string {
 	namespace, name, _ := strings.Cut(v.Claim, "/")
 	return []string{"pvc", name, "--namespace=" + namespace}

@@ -79,6 +79,7 @@ type search struct {
 	result *Result
 	// byName finds a node of the result by its name or alias. The map does not change while resources are searched.
 	byName    map[string]*Node
+	existing  map[string]string      // see existingNames
 	evaluated map[string]evaluations // by resource
 
 	mu      sync.Mutex // guards checked and result
@@ -205,6 +206,7 @@ func (s *search) addNodes(ctx context.Context, items []Item, found *stuck.Result
 	s.result.PossiblyStale = append(s.result.PossiblyStale, g.assignItems(mergeCopies(items, s.ReportOnly))...)
 	g.assignSelectors()
 	s.result.Nodes, s.byName = g.result()
+	s.existing = existingNames(s.nodes, found)
 	s.addSignsOfLife(found)
 	return nil
 }

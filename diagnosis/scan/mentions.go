@@ -6,11 +6,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
@@ -39,7 +41,7 @@ type matcher struct {
 	// wanted holds the names to find. others holds those of existing Nodes, which hide the names that they contain: the
 	// Node node-1-gpu is no mention of node-1.
 	wanted map[string]*Node
-	others Nodes
+	others map[string]string
 	// prefixes holds each of those names up to the end of each of its words.
 	prefixes map[string]bool
 	items    map[itemID][]*Item
@@ -53,10 +55,26 @@ type itemID struct {
 	resource, namespace, name string
 }
 
+// existingNames returns the Node for each name, short name, hostname label and address of the existing Nodes.
+func existingNames(nodes Nodes, found *stuck.Result) map[string]string {
+	names := map[string]string{}
+	maps.Copy(names, found.ByHostname)
+	for ip, name := range found.ByAddress {
+		names[ip.String()] = name
+	}
+	for _, name := range slices.Sorted(maps.Keys(nodes)) { // a name sorts before those that it is short for
+		names[name] = name
+		if short, _, _ := strings.Cut(name, "."); names[short] == "" && strings.ContainsFunc(short, unicode.IsLetter) {
+			names[short] = name
+		}
+	}
+	return names
+}
+
 func (s *search) newMatcher() *matcher {
 	m := &matcher{
 		wanted:      s.byName,
-		others:      s.nodes,
+		others:      s.existing,
 		prefixes:    map[string]bool{},
 		items:       map[itemID][]*Item{},
 		targets:     map[string]*status.Target{},
@@ -83,10 +101,9 @@ func (s *search) newMatcher() *matcher {
 	return m
 }
 
-// find returns the wanted nodes whose names text contains between separators. Of overlapping names, the first and
-// longest one counts.
-func (m *matcher) find(text string) sets.Set[*Node] {
-	var nodes sets.Set[*Node]
+// find returns the wanted nodes whose names text contains between separators, and the first existing Node that it names. Of
+// overlapping names, the first and longest one counts.
+func (m *matcher) find(text string) (nodes sets.Set[*Node], existing string) {
 	for start := 0; start < len(text); start++ {
 		if !startsWord(text, start) || isSeparator(rune(text[start])) {
 			continue
@@ -109,10 +126,12 @@ func (m *matcher) find(text string) sets.Set[*Node] {
 				nodes = sets.New[*Node]()
 			}
 			nodes.Insert(node)
+		} else if existing == "" {
+			existing = m.others[longest]
 		}
 		start += len(longest)
 	}
-	return nodes
+	return nodes, existing
 }
 
 // mentionSearch collects the mentions in the objects of one resource.
@@ -122,9 +141,8 @@ type mentionSearch struct {
 	found    map[*Node][]Mention
 	fields   int // in found
 
-	object Object
-	heldBy []string // the finalizers of object, if it is terminating
-	path   []any    // of the current value in object: a string for a key, and an int for an index
+	object Mention // the fields that do not depend on the node
+	path   []any   // of the current value in the object: a string for a key, and an int for an index
 }
 
 // escapedSpace replaces the JSON escapes that would otherwise join the word that follows them.
@@ -133,7 +151,10 @@ var escapedSpace = strings.NewReplacer(`\n`, " ", `\r`, " ", `\t`, " ", `\u003c`
 // add searches the JSON of an object.
 func (m *mentionSearch) add(raw []byte) error {
 	// Avoid decoding most objects. JSON does not escape the characters of a node name, so the raw text must contain it.
-	if len(m.wanted) == 0 || len(m.find(escapedSpace.Replace(string(raw)))) == 0 {
+	if len(m.wanted) == 0 {
+		return nil
+	}
+	if nodes, _ := m.find(escapedSpace.Replace(string(raw))); len(nodes) == 0 {
 		return nil
 	}
 	var obj unstructured.Unstructured
@@ -144,19 +165,23 @@ func (m *mentionSearch) add(raw []byte) error {
 		return nil
 	}
 
-	m.object = Object{
+	m.object = Mention{Object: Object{
 		Resource:    m.resource.String(),
 		Kind:        m.resource.Kind,
 		Namespace:   obj.GetNamespace(),
 		Name:        obj.GetName(),
 		Terminating: obj.GetDeletionTimestamp() != nil,
-	}
-	m.heldBy = nil
-	if m.object.Terminating {
-		m.heldBy = kube.FirstFinalizers(obj.GetFinalizers())
-	}
+	}}
 	for _, path := range ignoredFields {
 		unstructured.RemoveNestedField(obj.Object, path...)
+	}
+	if m.object.Terminating {
+		searched, err := json.Marshal(obj.Object)
+		if err != nil {
+			return err
+		}
+		m.object.HeldBy = kube.FirstFinalizers(obj.GetFinalizers())
+		_, m.object.ExistingNode = m.find(escapedSpace.Replace(string(searched)))
 	}
 	m.walk(obj.Object)
 	if m.fields >= maxFieldsPerResource {
@@ -189,14 +214,14 @@ func (m *mentionSearch) walk(value any) {
 
 // record adds m.path to the mentions of each node that text names, and reports whether it names any.
 func (m *mentionSearch) record(text string) bool {
-	nodes := m.find(text)
+	nodes, _ := m.find(text)
 	for node := range nodes {
 		if m.fields >= maxFieldsPerResource || m.isItem(node, text) {
 			continue
 		}
 		mentions := m.found[node]
-		if len(mentions) == 0 || mentions[len(mentions)-1].Object != m.object {
-			mentions = append(mentions, Mention{Object: m.object, HeldBy: m.heldBy})
+		if len(mentions) == 0 || mentions[len(mentions)-1].Object != m.object.Object {
+			mentions = append(mentions, m.object)
 			m.found[node] = mentions
 		}
 		mention := &mentions[len(mentions)-1]

@@ -144,11 +144,13 @@ func (inv *Inventory) Attachments() map[string][]Attachment {
 	return byNode
 }
 
-// LocalVolumes returns, by existing Node, the bound volumes in scope whose node affinity names it. They are sorted by name.
+// LocalVolumes returns, by existing Node, the volumes in scope whose node affinity names it, and that have or had a claim. They
+// are sorted by name.
 func (inv *Inventory) LocalVolumes() map[string][]LocalVolume {
 	byNode := map[string][]LocalVolume{}
 	for _, v := range inv.volumes {
-		if claim := v.boundClaim(); claim == "" || !inv.inScope(v.Metadata.Labels, claim) {
+		isReleased := v.Status.Phase == corev1.VolumeReleased || v.Status.Phase == corev1.VolumeFailed
+		if claim := v.boundClaim(); (claim == "" && !isReleased) || !inv.inScope(v.Metadata.Labels, claim) {
 			continue
 		}
 		names := inv.nodesOf(v)

@@ -25,6 +25,7 @@ type cluster struct {
 	now               time.Time
 	nodes             map[string]*Node  // those that exist
 	pods              map[string][]*pod // by spec.nodeName, which may be empty
+	apiServers        sets.Set[netip.Addr]
 	podsFailed        bool
 	complete          bool                             // all pods and storage objects of the cluster were read
 	attachments       map[string][]storage.Attachment  // by node
@@ -41,11 +42,10 @@ func (c *cluster) isOlder(t time.Time, age time.Duration) bool {
 
 // decide completes the Nodes, adds the names that only pods have, and sorts all of them into a result.
 func (c *cluster) decide() *Result {
-	result := &Result{Others: map[string]*Node{}, Absent: map[string]*Node{}, ByAddress: map[netip.Addr]string{}}
+	result := &Result{Others: map[string]*Node{}, Absent: map[string]*Node{}, ByAddress: map[netip.Addr]string{}, ByHostname: map[string]string{}}
+	c.markControlPlane()
 	c.markOutages()
 	c.markRenamedHosts()
-	c.markPossibleServers(func(n *Node) bool { return n.runsAPIServer })
-	c.markPossibleServers(func(n *Node) bool { return n.runsEtcd })
 	result.ByMissingHostname = c.markSelectedNodes()
 	earlier := c.podsOfEarlierNodes()
 
@@ -65,6 +65,9 @@ func (c *cluster) decide() *Result {
 
 		if n.Ready.Status == corev1.ConditionTrue {
 			result.ReadyNodes++
+		}
+		if n.hostname != "" {
+			result.ByHostname[n.hostname] = name
 		}
 		for _, ip := range n.addresses {
 			if n.Ready.Reports() || result.ByAddress[ip] == "" {
@@ -139,27 +142,6 @@ func (c *cluster) markRenamedHosts() {
 			for _, ip := range n.addresses {
 				n.RenamedTo = max(n.RenamedTo, reporting[host{n.systemUUID, ip}])
 			}
-		}
-	}
-}
-
-// markPossibleServers sets MayServeAPI for the Nodes of one role that are not Ready, unless most Nodes of that role are. The API
-// server has answered, so it runs somewhere, and so do most members of etcd. Their containers outlive a failed kubelet.
-func (c *cluster) markPossibleServers(hasRole func(*Node) bool) {
-	var ready int
-	var others []*Node
-	for _, n := range c.nodes {
-		switch {
-		case !hasRole(n):
-		case n.Ready.Status == corev1.ConditionTrue:
-			ready++
-		default:
-			others = append(others, n)
-		}
-	}
-	for _, n := range others {
-		if n.State.IsDown() && ready <= len(others) {
-			n.MayServeAPI = true
 		}
 	}
 }

@@ -100,7 +100,11 @@ func (c *cluster) isAttachedOnlyTo(node, claim string) bool {
 
 func (c *cluster) addLocalVolumes(n *Node) {
 	for _, v := range c.localVolumes[n.Name] {
-		if v.Replicated || !n.State.takesNoPods() {
+		if v.Replicated {
+			continue
+		}
+		n.OnlyCopies = append(n.OnlyCopies, v)
+		if takesPods := !n.State.takesNoPods() && n.State != Terminating; takesPods || v.Claim == "" {
 			continue
 		}
 		v.ClaimHolder = c.claimHolders[v.Claim]

@@ -51,6 +51,8 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 	if pods.Err != nil {
 		clear(c.pods) // a part of the pods could give a wrong picture of the network plugin
 	}
+	apiServers := storage.ListResult{Resource: kube.APIResource{GroupVersionResource: APIServerSlice.Resource, Kind: "EndpointSlice", Namespaced: true}}
+	c.apiServers, apiServers.Err = readAPIServers(ctx, client)
 	wg.Wait()
 
 	nodes := storage.ListResult{Resource: kube.APIResource{GroupVersionResource: kube.Nodes, Kind: "Node"}}
@@ -68,6 +70,9 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 	}
 
 	lists := slices.Concat(inventory.Lists, []storage.ListResult{pods, nodes})
+	if apiServers.Err != nil { // one object does not make a resource checked
+		lists = append(lists, apiServers)
+	}
 	c.podsFailed = pods.Err != nil
 	c.complete = namespace+labelSelector == "" && !slices.ContainsFunc(lists, func(l storage.ListResult) bool { return l.Err != nil })
 	c.addStorage(inventory)

@@ -120,7 +120,7 @@ func TestDeadNodes(t *testing.T) {
 	result := f.find(f.Proxy.As("reader"), "", "")
 	f.expect(result, dead, "empty Unknown")
 	framework.Equal(t, result.Nodes[0].Ready.Since.Unix(), f.Now.Add(-days).Unix())
-	framework.Equal(t, len(f.Proxy.Requests()), 5)
+	framework.Equal(t, len(f.Proxy.Requests()), 6)
 
 	f.expect(f.find(f.Proxy.Config(), f.Namespace, ""), dead)
 	f.expect(f.find(f.Proxy.Config(), "default", ""))

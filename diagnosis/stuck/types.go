@@ -74,6 +74,8 @@ type Result struct {
 	ReadyNodes int
 	// ByAddress names a Node for each address of the existing Nodes. It prefers one whose kubelet reports.
 	ByAddress map[netip.Addr]string
+	// ByHostname names a Node for each hostname label of the existing Nodes.
+	ByHostname map[string]string
 	// ByMissingHostname holds the unscheduled pods that select a hostname that no Node has. That is no evidence that one had.
 	ByMissingHostname map[string][]Pod
 	// Storage lists the storage objects that depend on deleted nodes, with their Pending pods.
@@ -108,7 +110,7 @@ type Node struct {
 	// Attachments lists the VolumeAttachments of a Node that is not Ready, and those that a Terminating one fails to detach.
 	// Those of a deleted node are in Result.Storage.
 	Attachments []storage.Attachment `json:"attachments,omitempty"`
-	// LocalVolumes lists the volumes that no other existing Node can use, if this one is Unknown, NotReady or OutOfService.
+	// LocalVolumes lists those of OnlyCopies that have a claim, if the Node is Unknown, NotReady, OutOfService or Terminating.
 	LocalVolumes []storage.LocalVolume `json:"localVolumes,omitempty"`
 	// Blocks lists what waits for the above: first StatefulSets, then pods, then deletions and locks.
 	Blocks []Blocked `json:"blocks,omitempty"`
@@ -125,13 +127,14 @@ type Node struct {
 	TaintedByHand bool   `json:"-"` // that taint is not node recovery's
 	ShutDown      bool   `json:"-"` // it has the cloud provider's shutdown taint
 	Parked        bool   `json:"-"` // it has the keep annotation
-	ControlPlane  bool   `json:"-"` // it has the role of a control plane or etcd node
+	ControlPlane  bool   `json:"-"` // it has the role of a control plane or etcd node, or the address of an API server
 	Karpenter     bool   `json:"-"` // it has KarpenterFinalizer
 	Machine       string `json:"-"` // its Machine, as NAMESPACE/NAME
 	OpenShift     bool   `json:"-"` // that Machine belongs to OpenShift, and not to Cluster API
-	// MayServeAPI is true for a control plane Node that is not Ready, if too few others are Ready to explain why the API server
-	// has answered.
+	// MayServeAPI is true for a control plane Node that is down or terminating, unless the other Ready ones are a majority.
 	MayServeAPI bool `json:"-"`
+	// OnlyCopies lists the volumes with data that no other existing Node can use. A released one has no claim.
+	OnlyCopies []storage.LocalVolume `json:"-"`
 	// Undrained lists the workload pods that a Terminating Node still runs, as "Pod NAMESPACE/NAME". It is sorted.
 	Undrained []string `json:"-"`
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -45,7 +46,7 @@ func presetRoles(name string) (string, error) {
 	return formatRoles("unstale-"+name, rules)
 }
 
-// readOnlyRole returns a ClusterRole for planning all presets and checking storage.
+// readOnlyRole returns a ClusterRole for planning all presets, checking storage and finding the control plane.
 func readOnlyRole() (string, error) {
 	cfg, err := presetConfig(presetNames()...)
 	if err != nil {
@@ -71,7 +72,10 @@ func readOnlyRole() (string, error) {
 			Verbs:     []string{"get", "list"},
 		}})
 	}
-	return formatRoles("unstale-read-only", rules)
+	slice := stuck.APIServerSlice
+	apiServers := kube.Allow("", slice.Resource.Group, slice.Resource.Resource, "get")
+	apiServers.ResourceNames = []string{slice.Name}
+	return formatRoles("unstale-read-only", append(rules, apiServers))
 }
 
 // formatRoles returns a ClusterRole for the rules without a namespace, and a Role for each namespace.

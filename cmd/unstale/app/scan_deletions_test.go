@@ -2,6 +2,7 @@ package app
 
 import (
 	"regexp"
+	"strings"
 	"testing"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -77,5 +78,30 @@ func TestRunningVMKeepsItsFinalizer(t *testing.T) {
 	server := "--server=" + f.proxy.BackdateDeletions(t, crd.Name())
 	for _, args := range [][]string{{"scan", "-o=wide"}, {"scan", "-o=json"}, {"why", "gone-1"}, {"why", "gone-1", "-o=json"}} {
 		f.run(append(args, server, "-n", f.namespace)...).expect(t, exitOK, "example.com/wait-for-pods", "Node "+f.nodes[0]).expectAbsent(t, "kubectl patch")
+	}
+}
+
+// TestClusterOfLiveNodesKeepsItsFinalizer covers objects that list a lost node next to one that exists, by any of its names.
+func TestClusterOfLiveNodesKeepsItsFinalizer(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t)) // the Node has a fixed name and address
+	f.configure("")
+	crd := f.installOwnWidgets()
+	f.server.Apply(t, "", `{apiVersion: v1, kind: Node, metadata: {name: store-1.example, labels: {kubernetes.io/hostname: rack-1}},
+		status: {addresses: [{type: InternalIP, address: 10.5.0.1}]}}`)
+	hasCommand := map[string]bool{
+		"store-1.example": false, "osd-store-1": false, "rack-1": false, "10.5.0.1:6789": false,
+		"store-10": true, "10.5.0.10:6789": true, "store-1-old": true,
+	}
+	widgetOf := strings.NewReplacer(".", "x", ":", "x", "-", "x").Replace
+	for other := range hasCommand {
+		f.applyWidgetWithMetadata(crd, widgetOf(other), "finalizers: [example.com/cluster]", `spec: {nodes: [{name: store-1-old}, {name: "`+other+`"}]}`)
+		f.startDeletion(crd.GVR(), widgetOf(other))
+	}
+	why := f.run("why", "store-1-old", "-n", f.namespace, "--server="+f.proxy.BackdateDeletions(t, crd.Name())).
+		expect(t, exitOK, "also names the Node store-1.example")
+	for other, want := range hasCommand {
+		if got := strings.Contains(why.stdout, "kubectl patch "+crd.Name()+"/"+widgetOf(other)+" "); got != want {
+			t.Errorf("the object that also names %s has a command: %t, want %t", other, got, want)
+		}
 	}
 }

@@ -104,6 +104,20 @@ func TestWhyDuringIncident(t *testing.T) {
 		f.server.Delete(t, apiserver.Nodes, "", "addressed")
 	})
 
+	t.Run("local data", func(t *testing.T) {
+		f.server.Apply(t, "", `{apiVersion: v1, kind: Node, metadata: {name: leaving, finalizers: [example.com/machine]},
+			status: {conditions: [{type: Ready, status: "True"}]}}`)
+		f.applyLabeled("v1", "PersistentVolume", "of-leaving", "", `spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1}, hostPath: {path: /d},
+			claimRef: {namespace: `+f.namespace+`, name: orders},
+			nodeAffinity: {required: {nodeSelectorTerms: [{matchFields: [{key: metadata.name, operator: In, values: [leaving]}]}]}}}, status: {phase: Bound}`)
+		f.applyLabeled("v1", "Pod", "orders-0", "", `spec: {volumes: [{name: v, persistentVolumeClaim: {claimName: orders}}], containers: [{name: c, image: none}]}`)
+		why("leaving").expectAbsent(t, "Blocks", "is local to this node")
+		if err := f.server.Dynamic().Resource(apiserver.Nodes).Delete(t.Context(), "leaving", metav1.DeleteOptions{}); err != nil {
+			t.Fatal(err)
+		}
+		why("leaving").expect(t, exitOK, "Blocks", "/orders-0", "/orders: its volume of-leaving is local")
+	})
+
 	t.Run("selector", func(t *testing.T) {
 		for pod, hostname := range map[string]string{"mon-a": "rack-1", "mon-b": "rakc-1", "mon-c": "well-1"} {
 			f.applyLabeled("v1", "Pod", pod, "", "spec: {nodeSelector: {kubernetes.io/hostname: "+hostname+"}, containers: [{name: c, image: none}]}")

@@ -5,9 +5,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
+	discoveryv1 "k8s.io/api/discovery/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
@@ -67,6 +69,22 @@ func (f *Fixture) Apply(resource schema.GroupVersionResource, kind, name, metada
 func (f *Fixture) Node(name, metadata, ready string, since time.Duration) (terminate func()) {
 	return f.Apply(kube.Nodes, "Node", name, metadata, "",
 		fmt.Sprintf("conditions: [{type: Ready, status: %q, lastTransitionTime: %s}]", ready, f.Ago(since)))
+}
+
+// APIServers publishes addresses of one family in the EndpointSlice of the API servers.
+func (f *Fixture) APIServers(addresses ...string) {
+	family := "IPv4"
+	if strings.Contains(addresses[0], ":") {
+		family = "IPv6"
+	}
+	const format = `{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: kubernetes}, addressType: %s, endpoints: [{addresses: ["%s"]}]}`
+	f.Server.Apply(f.T, metav1.NamespaceDefault, fmt.Sprintf(format, family, strings.Join(addresses, `"]}, {addresses: ["`)))
+	f.Cleanup(func() {
+		endpointSlices := f.Server.Dynamic().Resource(discoveryv1.SchemeGroupVersion.WithResource("endpointslices"))
+		if err := endpointSlices.Namespace(metav1.NamespaceDefault).Delete(context.Background(), "kubernetes", metav1.DeleteOptions{}); err != nil {
+			f.Errorf("later tests would see the API servers: %v", err)
+		}
+	})
 }
 
 // Pod creates a pod that is bound to a node, unless that is empty.
