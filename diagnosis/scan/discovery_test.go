@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/unstale/unstale/diagnosis/stuck"
@@ -47,6 +48,52 @@ func TestListsWithoutExistingNode(t *testing.T) {
 			}
 			framework.Equal(t, got, tc.want)
 		})
+	}
+}
+
+// TestKeysOfAnnotationsAndLabels has the keys of one object in each string.
+func TestKeysOfAnnotationsAndLabels(t *testing.T) {
+	nodes := newNodes(t, "pool-1", "pool-2")
+	const live = "a.io/pool-1 a.io/pool-2 "
+	for name, tc := range map[string]struct {
+		objects []string
+		status  string
+		want    []string
+	}{
+		"deleted node":            {objects: []string{live + "a.io/pool-7 b.io/pool-8"}, want: []string{"pool-7"}},
+		"suffix":                  {objects: []string{"pool-1.a.io/seen pool-2.a.io/seen pool-7.a.io/seen"}, want: []string{"pool-7"}},
+		"one Node in each object": {objects: []string{"a.io/pool-1 a.io/pool-7", "a.io/pool-2"}, want: []string{"pool-7"}},
+
+		"settings with the prefix": {objects: []string{live + "a.io/version a.io/last-run a.io/sha256 a.io/v1.2 a.io/Config-2"}},
+		"second key of each Node":  {objects: []string{live + "a.io/pool-1-time a.io/pool-2-time"}},
+		"another cluster":          {objects: []string{live, "a.io/shop-1 a.io/shop-2"}},
+		"only another cluster":     {objects: []string{"a.io/shop-1 a.io/shop-2 a.io/shop-3"}},
+		"Node in another pattern":  {objects: []string{live, "b.io/pool-1 a.io/shop-1"}},
+		"one Node":                 {objects: []string{"a.io/pool-1 a.io/step-2"}},
+		"finished object":          {objects: []string{live + "a.io/pool-7"}, status: `{"phase": "Completed"}`},
+	} {
+		for _, path := range []string{"metadata.annotations", "metadata.labels"} {
+			t.Run(name+"/"+path, func(t *testing.T) {
+				var objects []testObject
+				for _, text := range tc.objects {
+					keys := map[string]string{}
+					for key := range strings.FieldsSeq(text) {
+						keys[key] = "true"
+					}
+					obj := testObject{annotations: keys, status: tc.status}
+					if path == "metadata.labels" {
+						obj.annotations, obj.labels = nil, keys
+					}
+					objects = append(objects, obj)
+				}
+				var got []string
+				for _, l := range scanObjects(t, nodes, objects...) {
+					framework.Equal(t, l.Path, path)
+					got = append(got, l.Stale...)
+				}
+				framework.Equal(t, got, tc.want)
+			})
+		}
 	}
 }
 

@@ -82,21 +82,17 @@ func (all evaluations) hasEntry(id entryID) bool {
 	return slices.ContainsFunc(all, func(e *evaluation) bool { return e.entries.Has(id) })
 }
 
-func (all evaluations) hasFinalizer(objectName types.NamespacedName, finalizer string) bool {
-	for _, e := range all {
-		node := nodeOfFinalizer(&e.target, finalizer)
-		if e.entries.Has(entryID{object: objectName, path: document.FinalizersPath, name: node}) {
-			return true
-		}
-	}
-	return false
+func (all evaluations) hasPatternEntry(objectName types.NamespacedName, path, entry string) bool {
+	return slices.ContainsFunc(all, func(e *evaluation) bool {
+		return e.entries.Has(entryID{object: objectName, path: path, name: nodeOfPatternEntry(&e.target, path, entry)})
+	})
 }
 
-// nodeOfFinalizer returns the node name that a target extracts from a finalizer, or "" if the target does not select it.
-func nodeOfFinalizer(target *status.Target, finalizer string) string {
-	for _, path := range target.Paths {
-		if path.IsFinalizers() {
-			return document.FirstGroup(path.Pattern, finalizer)
+// nodeOfPatternEntry returns the node name that a target extracts from a finalizer or a key, or "" if the target does not select it.
+func nodeOfPatternEntry(target *status.Target, path, entry string) string {
+	for _, p := range target.Paths {
+		if p.NodeField == nil && p.Path.String() == path {
+			return document.FirstGroup(p.Pattern, entry)
 		}
 	}
 	return ""

@@ -1,9 +1,12 @@
 package scan
 
 import (
+	"maps"
 	"slices"
 
 	"k8s.io/apimachinery/pkg/util/sets"
+
+	"github.com/unstale/unstale/status/document"
 )
 
 // maxPathLength limits field paths, in bytes. Otherwise, deep nesting or a huge key would take quadratic time and space. It
@@ -33,13 +36,13 @@ type nameList struct {
 
 // extraction holds the possible node names of one object.
 type extraction struct {
-	own        []ownName
-	entries    []nameList // the maps and lists of the status
-	finalizers []string
-	incomplete bool // a value was nested too deeply
+	own            []ownName
+	entries        []nameList          // the maps and lists of the status
+	patternEntries map[string][]string // by path
+	incomplete     bool                // a value was nested too deeply
 }
 
-// extract is the first stage of discovery. An object that repeats its own node in its status or in a finalizer is one
+// extract is the first stage of discovery. An object that repeats its own node in its status or its metadata is one
 // finding, so those repetitions are left out.
 func extract(obj *object, nodes *nodeNames) extraction {
 	w := statusWalker{nodes: nodes}
@@ -54,12 +57,16 @@ func extract(obj *object, nodes *nodeNames) extraction {
 	for i, list := range e.entries {
 		e.entries[i].names = slices.DeleteFunc(list.names, omitted.Has)
 	}
-	for _, finalizer := range obj.Metadata.Finalizers {
-		// A label can hold a role, such as "worker", that is also a part of each Node's name.
-		isOwn := func(own ownName) bool { return !nodes.isWord(own.name) && indexWord(finalizer, own.name) >= 0 }
-		if !slices.ContainsFunc(e.own, isOwn) {
-			e.finalizers = append(e.finalizers, finalizer)
-		}
+	e.patternEntries = map[string][]string{
+		document.FinalizersPath:  slices.Clone(obj.Metadata.Finalizers),
+		document.AnnotationsPath: slices.Sorted(maps.Keys(obj.Metadata.Annotations)),
+		document.LabelsPath:      slices.Sorted(maps.Keys(obj.Metadata.Labels)),
+	}
+	for path, entries := range e.patternEntries {
+		e.patternEntries[path] = slices.DeleteFunc(entries, func(entry string) bool {
+			// A label can hold a role, such as "worker", that is also a part of each Node's name.
+			return slices.ContainsFunc(e.own, func(own ownName) bool { return !nodes.isWord(own.name) && indexWord(entry, own.name) >= 0 })
+		})
 	}
 	return e
 }

@@ -32,7 +32,7 @@ type Location struct {
 	Machines bool
 	// ReportOnly is set if a preset only reports the location.
 	ReportOnly *ReportOnly
-	// Prefix and Suffix surround the node name in each entry. They are set only if Path is document.FinalizersPath.
+	// Prefix and Suffix surround the node name in each entry. They are set only if InMetadata is true.
 	Prefix, Suffix string
 	// Object is set if all entries of PossiblyStale are in a single object.
 	Object types.NamespacedName
@@ -51,7 +51,10 @@ type Location struct {
 
 func (l *Location) isObject() bool { return l.NodeName != nil }
 
-// Pattern returns an anchored regular expression that extracts the node name from a finalizer, or "" if the location
+// InMetadata reports whether the entries are finalizers, or the keys of annotations or labels.
+func (l *Location) InMetadata() bool { return slices.Contains(patternPaths, l.Path) }
+
+// Pattern returns an anchored regular expression that extracts the node name from an entry, or "" if the location
 // has no prefix or suffix.
 func (l *Location) Pattern() string {
 	if l.Prefix+l.Suffix == "" {
@@ -65,10 +68,10 @@ func (l *Location) Unsupported(resource kube.APIResource) string {
 	switch {
 	case l.ReportOnly != nil:
 		return "the preset " + l.ReportOnly.Preset + " only reports it"
-	case l.Path == document.FinalizersPath:
+	case l.InMetadata():
 		pattern, err := regexp.Compile(l.Pattern())
 		if err != nil || len((&document.EntryPath{Path: strings.Split(l.Path, "."), Pattern: pattern}).Validate(nil)) > 0 {
-			return "the finalizers could be those of any controller"
+			return "the " + strings.TrimPrefix(l.Path, "metadata.") + " could be those of any controller"
 		}
 	case l.Machines:
 		return "the objects appear to represent machines, and deleting one ends its machine"
@@ -129,7 +132,7 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 		case l.ReportOnly != nil || l.Machines || held:
 		case l.isObject():
 			step.Commands = append(step.Commands, object.Kubectl("delete"))
-		case resource.HasStatus && l.Path != document.FinalizersPath:
+		case resource.HasStatus && !l.InMetadata():
 			step.Commands = append(step.Commands, append(object.Kubectl("edit"), "--subresource=status"))
 		default:
 			step.Commands = append(step.Commands, object.Kubectl("edit"))

@@ -260,7 +260,7 @@ func (m *mentionSearch) isItem(node *Node, text string) bool {
 			continue
 		}
 		// The finalizers of other controllers may name the node too.
-		if item.Path != document.FinalizersPath || nodeOfFinalizer(m.targets[item.Target], text) == item.Key {
+		if item.Path != document.FinalizersPath || nodeOfPatternEntry(m.targets[item.Target], item.Path, text) == item.Key {
 			return true
 		}
 	}

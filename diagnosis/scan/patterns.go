@@ -1,6 +1,7 @@
 package scan
 
 import (
+	"slices"
 	"strings"
 
 	"k8s.io/apimachinery/pkg/util/sets"
@@ -8,17 +9,40 @@ import (
 	"github.com/unstale/unstale/status/document"
 )
 
-// affixes holds the text before and after the node name in a finalizer.
+// patternPaths lists the paths at which a node's name is only a part of each entry: a finalizer, or the key of an annotation or label.
+var patternPaths = []string{document.FinalizersPath, document.AnnotationsPath, document.LabelsPath}
+
+// affixes holds the text before and after the node name in such an entry.
 type affixes struct{ prefix, suffix string }
 
-// finalizerLocations returns a location for each pattern of per-node finalizers. A pattern is the prefix and suffix
+// addPatternEntries records the entries that one object has at one of patternPaths.
+func (t *tally) addPatternEntries(obj *object, path string, entries []string, common reasons) {
+	local := sets.New[affixes]() // those around an existing Node in this object
+	for _, entry := range entries {
+		if around, ok := t.nodes.cutNodeName(entry); ok && len(local) < maxPlaces {
+			local.Insert(around)
+		}
+	}
+	patterns := local.UnsortedList()
+	for _, entry := range entries {
+		r := record{name: entry, reasons: common}
+		r.reasons |= foreignList.when(!slices.ContainsFunc(patterns, func(around affixes) bool { return around.cut(entry) != "" }))
+		if path == document.FinalizersPath { // it blocks a deletion even if the object has finished, or the other nodes have removed theirs
+			r.reasons &= kept
+		}
+		r.reasons |= evaluated.when(t.evaluations.hasPatternEntry(obj.key(), path, entry))
+		t.addRecord(t.patternEntries[path], r, obj)
+	}
+}
+
+// patternLocations returns a location for each pattern of per-node entries at a path. A pattern is the prefix and suffix
 // around the name of an existing Node. For example, a.io/f-node-1 and a.io/f-node-2 yield the prefix a.io/f-.
-func (t *tally) finalizerLocations(q query) (locations []Location) {
-	finalizers := t.summarize(t.finalizers, q.accepts)
+func (t *tally) patternLocations(path string, q query) (locations []Location) {
+	entries := t.summarize(t.patternEntries[path], q.accepts)
 	live, nodeCounts := sets.New[string](), map[affixes]int{}
-	for finalizer := range finalizers {
-		if around, ok := t.nodes.cutNodeName(finalizer); ok {
-			live.Insert(finalizer)
+	for entry := range entries {
+		if around, ok := t.nodes.cutNodeName(entry); ok {
+			live.Insert(entry)
 			nodeCounts[around]++
 		}
 	}
@@ -27,14 +51,19 @@ func (t *tally) finalizerLocations(q query) (locations []Location) {
 		if count < q.minExisting || len(locations) == maxPlaces {
 			continue
 		}
-		location := Location{Path: document.FinalizersPath, Prefix: around.prefix, Suffix: around.suffix}
+		location := Location{Path: path, Prefix: around.prefix, Suffix: around.suffix}
 		findings := map[string]*finding{}
-		for finalizer, f := range finalizers {
-			switch name := around.cut(finalizer); {
-			case name == "":
-			case live.Has(finalizer) && t.nodes.nodeOf(name) == "": // it has other text around the name of a Node
+		for entry, f := range entries {
+			name := around.cut(entry)
+			if name == "" {
+				continue
+			}
+			hasOtherAffixes := live.Has(entry)
+			// A product often keeps its settings under the same prefix.
+			isSetting := path != document.FinalizersPath && name != q.node && !t.nodes.resemblesNode(name)
+			if t.nodes.nodeOf(name) == "" && (hasOtherAffixes || isSetting) {
 				location.Unrelated = append(location.Unrelated, name)
-			default:
+			} else {
 				findings[name] = f
 			}
 		}
@@ -44,9 +73,9 @@ func (t *tally) finalizerLocations(q query) (locations []Location) {
 	return locations
 }
 
-// cut returns the text between the affixes, or "" if the finalizer lacks one of them.
-func (a affixes) cut(finalizer string) string {
-	rest, hasPrefix := strings.CutPrefix(finalizer, a.prefix)
+// cut returns the text between the affixes, or "" if the entry lacks one of them.
+func (a affixes) cut(entry string) string {
+	rest, hasPrefix := strings.CutPrefix(entry, a.prefix)
 	if name, hasSuffix := strings.CutSuffix(rest, a.suffix); hasPrefix && hasSuffix {
 		return name
 	}
@@ -56,7 +85,7 @@ func (a affixes) cut(finalizer string) string {
 // hasShortenedFinalizers reports whether a finalizer is at the length limit, and names no existing Node. It may hold a
 // truncated or hashed node name, which discovery cannot attribute to a node.
 func (t *tally) hasShortenedFinalizers() bool {
-	for r := range t.finalizers {
+	for r := range t.patternEntries[document.FinalizersPath] {
 		if r.reasons == 0 && document.IsNearQualifiedNameLimit(r.name) {
 			if _, namesNode := t.nodes.cutNodeName(r.name); !namesNode {
 				return true
@@ -66,18 +95,18 @@ func (t *tally) hasShortenedFinalizers() bool {
 	return false
 }
 
-// cutNodeName finds the longest name of an existing Node that a finalizer contains between separators, and returns the
+// cutNodeName finds the longest name of an existing Node that an entry contains between separators, and returns the
 // text around it. ok is false if there is no such name.
-func (n *nodeNames) cutNodeName(finalizer string) (around affixes, ok bool) {
+func (n *nodeNames) cutNodeName(entry string) (around affixes, ok bool) {
 	longest := 0
-	for start := range len(finalizer) {
-		if !startsWord(finalizer, start) {
+	for start := range len(entry) {
+		if !startsWord(entry, start) {
 			continue
 		}
 		// Try only the substrings that are longer than the best match so far.
-		for end := len(finalizer); end-start > longest; end-- {
-			if endsWord(finalizer, end) && n.isNode(finalizer[start:end]) {
-				around = affixes{prefix: finalizer[:start], suffix: finalizer[end:]}
+		for end := len(entry); end-start > longest; end-- {
+			if endsWord(entry, end) && n.isNode(entry[start:end]) {
+				around = affixes{prefix: entry[:start], suffix: entry[end:]}
 				longest = end - start
 			}
 		}

@@ -103,7 +103,10 @@ func (t *tally) locations(q query) []Location {
 			passed = append(passed, p)
 		}
 	}
-	locations := t.finalizerLocations(q)
+	var locations []Location
+	for _, path := range patternPaths {
+		locations = append(locations, t.patternLocations(path, q)...)
+	}
 	for _, p := range passed {
 		if t.isShared || !slices.ContainsFunc(passed, p.yieldsTo) {
 			locations = append(locations, t.newLocation(p, q))

@@ -61,16 +61,16 @@ func newNodes(t testing.TB, names ...string) *nodeNames {
 
 // testObject describes a custom resource. All fields are optional.
 type testObject struct {
-	namespace, name string
-	finalizers      []string
-	ownerKind       string
-	predatesNodes   bool // created before the Nodes, rather than at the same time
-	hostname        string
-	labels          map[string]string
-	nodeName        string // at the top level
-	keep            bool
-	terminating     bool
-	spec, status    string // JSON
+	namespace, name     string
+	finalizers          []string
+	ownerKind           string
+	predatesNodes       bool // created before the Nodes, rather than at the same time
+	hostname            string
+	labels, annotations map[string]string
+	nodeName            string // at the top level
+	keep                bool
+	terminating         bool
+	spec, status        string // JSON
 }
 
 // encode returns the object as in a response. defaultName is used if o has no name.
@@ -85,6 +85,7 @@ func (o testObject) encode(t *testing.T, defaultName string) *json.RawMessage {
 		CreationTimestamp: metav1.NewTime(nodeCreationTime),
 	}
 	maps.Copy(metadata.Labels, o.labels)
+	maps.Copy(metadata.Annotations, o.annotations)
 	if o.ownerKind != "" {
 		metadata.OwnerReferences = []metav1.OwnerReference{{APIVersion: "v1", Kind: o.ownerKind, Name: metadata.Name}}
 		if o.ownerKind == "DaemonSet" {

@@ -37,7 +37,7 @@ const (
 	finished                         // the object is the record of a task that has ended
 	terminating                      // the object belongs to the node, and waits for its finalizers
 	otherNode                        // the object also belongs to an existing Node, according to another source
-	foreignList                      // the list or map names no existing Node
+	foreignList                      // the list, the map or the keys of the same pattern name no existing Node
 	otherCluster                     // no record of the same cluster's nodes names an existing Node
 )
 
@@ -48,7 +48,7 @@ func (r reasons) when(applies bool) reasons {
 	return 0
 }
 
-// record is an occurrence of a name without a Node, or of a finalizer.
+// record is an occurrence of a name without a Node, or of an entry at one of patternPaths.
 type record struct {
 	name    string
 	reasons reasons
@@ -85,20 +85,24 @@ type tally struct {
 	evaluations evaluations
 	reportOnly  []ReportOnly // those of the resource
 
-	places        map[place]*placeTally
-	finalizers    records
-	localClusters sets.Set[string] // those in which a registered Node exists
-	machines      bool             // an object has a providerID
-	deletions     []HungDeletion   // of any age
-	bytes, size   int              // for maxBytes and maxRecords
-	incomplete    bool             // an object or a value was beyond a limit
+	places         map[place]*placeTally
+	patternEntries map[string]records // by path
+	localClusters  sets.Set[string]   // those in which a registered Node exists
+	machines       bool               // an object has a providerID
+	deletions      []HungDeletion     // of any age
+	bytes, size    int                // for maxBytes and maxRecords
+	incomplete     bool               // an object or a value was beyond a limit
 }
 
 func newTally(nodes *nodeNames, resource kube.APIResource, evaluations evaluations) *tally {
-	return &tally{
+	t := &tally{
 		traits: traitsOf(resource), nodes: nodes, resource: resource, evaluations: evaluations,
-		places: map[place]*placeTally{}, finalizers: records{}, localClusters: sets.New[string](),
+		places: map[place]*placeTally{}, patternEntries: map[string]records{}, localClusters: sets.New[string](),
 	}
+	for _, path := range patternPaths {
+		t.patternEntries[path] = records{}
+	}
+	return t
 }
 
 // add records one object. It returns kube.ErrStop once a limit is reached.
@@ -134,9 +138,8 @@ func (t *tally) addObject(obj *object) {
 	for _, list := range e.entries {
 		t.addEntries(obj, list, common)
 	}
-	for _, finalizer := range e.finalizers { // they block a deletion even if the object has finished
-		r := record{name: finalizer, reasons: common&kept | evaluated.when(t.evaluations.hasFinalizer(obj.key(), finalizer))}
-		t.addRecord(t.finalizers, r, obj)
+	for path, entries := range e.patternEntries {
+		t.addPatternEntries(obj, path, entries, common)
 	}
 }
 

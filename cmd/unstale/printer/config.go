@@ -10,7 +10,6 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -53,9 +52,9 @@ func GeneratedConfig(resource kube.APIResource, locations []scan.Location, lists
 				objects.Printf("  namespace: %s\n  labelSelector: %s\n", yamlString(location.Namespace), location.NodeName.Label)
 			}
 			objects.Printf("  nodeName: {%s}\n", formatNodeName(location.NodeName))
-		case location.Path == document.FinalizersPath:
+		case location.InMetadata():
 			writeLocationComment(&entries, &location)
-			writeTarget(&entries, "", base+"-finalizers")
+			writeTarget(&entries, "", base+"-"+strings.TrimPrefix(location.Path, "metadata."))
 			entries.Printf("  paths:\n  - path: %s\n    pattern: '%s'\n", location.Path, location.Pattern())
 		default:
 			writeLocationComment(&entries, &location)
