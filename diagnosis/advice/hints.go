@@ -108,6 +108,18 @@ func (a *Adviser) LockToReview(result *scan.Result) string {
 	return ""
 }
 
+// LockHolders is the counterpart of LockToReview for a plan, which lacks the scan's evidence that a name was a Node. It returns the
+// sorted names that are stale or unverified in a target, and that why accepts.
+func LockHolders(report *status.TargetReport) []string {
+	names := sets.New[string]()
+	for f := range report.Findings() {
+		if (f.Class == v1alpha1.Stale || f.Reason == verdict.UnknownName) && isNodeName(f.Key) {
+			names.Insert(f.Key)
+		}
+	}
+	return sets.List(names)
+}
+
 // GuessToReview returns a name that why accepts, from the guess with the most names, or "".
 func GuessToReview(result *scan.Result) (example string) {
 	most := 0

@@ -60,6 +60,7 @@ func (a *Adviser) Annotate(result *scan.Result) {
 		n.NextStep = a.withCommand(NextStep(&n.Node, n.Storage, cluster))
 		for i := range n.Items {
 			n.Items[i].Advice = a.forItem(n, &n.Items[i])
+			n.Items[i].SweptOnlyByName = a.Target(n.Items[i].Target).SweptOnlyByName
 		}
 	}
 	for i := range result.HungDeletions {

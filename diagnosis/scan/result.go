@@ -141,6 +141,8 @@ type Item struct {
 	IfNode verdict.Decision `json:"-"`
 	// Advice says what to do about an item that is kept. Package advice sets it.
 	Advice string `json:"advice,omitempty"`
+	// SweptOnlyByName is true if a sweep skips the target unless the user names it. Package advice sets it.
+	SweptOnlyByName bool `json:"-"`
 
 	isLock bool
 	copies []string // the resources of other API groups that serve the same object

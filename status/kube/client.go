@@ -257,6 +257,21 @@ func (c *Client) CreateRaw(ctx context.Context, collection Ref, obj []byte) ([]b
 	return body, wrapError("create", collection, err)
 }
 
+// MayGet reports whether the API server says that the user may get an object. It is false after any error.
+func (c *Client) MayGet(ctx context.Context, ref Ref) bool {
+	request := fmt.Appendf(nil, `{"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
+		"spec": {"resourceAttributes": {"verb": "get", "group": %q, "resource": %q, "namespace": %q, "name": %q}}}`,
+		ref.Resource.Group, ref.Resource.Resource, ref.Namespace, ref.Name)
+	reviews := schema.GroupVersionResource{Group: "authorization.k8s.io", Version: "v1", Resource: "selfsubjectaccessreviews"}
+	response, err := c.CreateRaw(ctx, Ref{Resource: reviews}, request)
+	var review struct {
+		Status struct {
+			Allowed bool `json:"allowed"`
+		} `json:"status"`
+	}
+	return err == nil && json.Unmarshal(response, &review) == nil && review.Status.Allowed
+}
+
 // Patch sends a patch exactly once. subresource may be empty. The API server abandons the write at the deadline of ctx.
 func (c *Client) Patch(ctx context.Context, ref Ref, subresource string, patchType types.PatchType, patch []byte) error {
 	_, err := c.do(ctx, http.MethodPatch, ref, func(req *rest.Request) {

@@ -28,7 +28,7 @@ const (
 )
 
 var (
-	neverSeen      = verdict.Keep.Because(verdict.UnknownName, "never seen as a Node, and the target is not trusted")
+	neverSeen      = verdict.Keep.Because(verdict.UnknownName, "no Node has the name, but the target is not trusted to hold only node names")
 	maybeShortened = verdict.Keep.Because(verdict.UnknownName, "never seen as a Node, and possibly shortened to fit a length limit")
 )
 

@@ -94,7 +94,13 @@ func (c *cluster) unknownTargets() []unknownTargets {
 	if c.namesTargets {
 		return nil
 	}
-	return c.opts.findUnknownTargets(c.cfg, c.freshReports())
+	all := c.opts.findUnknownTargets(c.cfg, c.freshReports())
+	for i := range all {
+		if !c.mayReadConfig(all[i].configFlag) {
+			all[i].configFlag = ""
+		}
+	}
+	return all
 }
 
 // refreshAgents makes the nodes of running agents count as live.

@@ -75,10 +75,17 @@ func configFlagOf(report *v1alpha1.SweepReport) string {
 	return "--config=" + source
 }
 
+// mayReadConfig reports whether the user may read the ConfigMap in a result of configFlagOf. It asks instead of trying, because any
+// agent can write the report that names the ConfigMap.
+func (c *cluster) mayReadConfig(configFlag string) bool {
+	ref, ok := parseConfigMap(strings.TrimPrefix(configFlag, "--config="))
+	return ok && c.client.MayGet(c.cmd.Context(), ref)
+}
+
 // unknownTargets are the targets of a SweepReport that are neither built in nor in the command's configuration.
 type unknownTargets struct {
 	names      []string
-	configFlag string // see configFlagOf
+	configFlag string // see configFlagOf; empty if the user may not read that configuration
 }
 
 // findUnknownTargets returns one result for each report that has unknown targets. A command with --config is only

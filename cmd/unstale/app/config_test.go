@@ -42,6 +42,18 @@ func TestConfigFromConfigMap(t *testing.T) {
 	}
 }
 
+func TestPresetOutsideTheConfiguration(t *testing.T) {
+	f := newFixture(t, "presets: [kserve]", "nodeRecovery: {taint: {after: 5m}}")
+	for name, want := range map[string]string{
+		"kured": "does not include the preset kured; omit --config", "kured-lock": "does not include the preset kured; omit --config",
+		v1alpha1.RecoveryTarget: "only agents",
+	} {
+		f.run("sweep", name, "--dry-run").expect(t, exitUsage, want).expectAbsent(t, "did you mean")
+	}
+	f.run("sweep", "kserv", "--dry-run").expect(t, exitUsage, "did you mean kserve?")
+	f.run("sweep", "kserve", "--dry-run").expect(t, exitOK)
+}
+
 // TestTargetsThatOnlyAgentsKnow verifies that commands point to the agents' ConfigMap without reading it, and that why does not
 // offer to generate a target that is deployed.
 func TestTargetsThatOnlyAgentsKnow(t *testing.T) {
@@ -75,6 +87,20 @@ func TestTargetsThatOnlyAgentsKnow(t *testing.T) {
 	run("plan", "nri-plugins").expect(t, exitOK).expectAbsent(t, "does not know")
 	f.applyWidget(crd, "alone", "status: {last: mentioned-1}") // too little for a guess
 	run("why", "mentioned-1").expect(t, exitOK, "Run the command again").expectAbsent(t, "by hand")
+	reader := apiserver.Unique("reader")
+	f.server.Apply(t, "", fmt.Sprintf(`{apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: %s},
+		rules: [{apiGroups: ["", unstale.dev, %s], resources: [nodes, sweepreports, widgets], verbs: [get, list]}]}`, reader, crd.Group))
+	f.server.Apply(t, "", fmt.Sprintf(`{apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRoleBinding, metadata: {name: %s},
+		roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: %[1]s}, subjects: [{kind: User, name: %[1]s}]}`, reader))
+	var asReader result
+	apiserver.Eventually(t, "the role to take effect", func() error {
+		if asReader = run("why", "other-1", "--as", reader); !strings.Contains(asReader.stdout, "Widget") {
+			return fmt.Errorf("why prints:\n%s%s", asReader.stdout, asReader.stderr)
+		}
+		return nil
+	})
+	asReader.expect(t, exitFailed, // the reader may not list the presets' resources
+		"unstale init", warning+"their configuration").expectAbsent(t, source)
 	suggested := run("why", "other-1").expect(t, exitOK).suggestions(t)
 	for _, request := range f.proxy.Requests() {
 		if strings.HasSuffix(request.Path, "/configmaps/agents") {

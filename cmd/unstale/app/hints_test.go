@@ -19,7 +19,7 @@ import (
 
 // countHints returns the number of places that suggest a command, by source file.
 func countHints(t *testing.T) map[string]int {
-	builders := []string{"suggestCommand", "newHint", "sweepHint"}
+	builders := []string{"suggestCommand", "newHint"}
 	isBuilderCall := func(node ast.Node) bool {
 		call, ok := node.(*ast.CallExpr)
 		if !ok {
@@ -97,6 +97,7 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 		{source: "scan.go", args: []string{config, "--exclude=widgets." + uncovered.Group}, want: "why sweep why", wantKeys: liveKeys},
 		{source: "scan.go", args: []string{untrusted}, want: "why sweep why", wantKeys: "gone-a gone-b n0 n1", repeated: 3},
 		{source: "scan.go", args: []string{slowConfig}, want: "why why why", wantKeys: allKeys, repeated: 2},
+		{source: "scan.go", args: []string{config, "--selector=nothing"}, want: "why", wantKeys: allKeys},
 		{args: []string{"why", "gone-b", config}, want: "sweep", wantKeys: "gone-a gone-c n0 n1"},
 		{source: "why.go", args: []string{"why", "gone-c", untrusted}, want: "sweep why", wantKeys: "gone-a gone-b n0 n1"},
 		{source: "why.go", args: []string{"why", "gone-a", untrusted}, want: "sweep", wantKeys: "gone-b gone-c n0 n1"},
@@ -106,7 +107,8 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 		{source: "plan.go", args: []string{"plan", config, "--node=gone-b"}, want: "sweep", wantKeys: "gone-a gone-c n0 n1", repeated: 1},
 		{source: "targets.go", args: []string{"plan", "widgets." + uncovered.Group}, code: exitUsage, want: "init", wantKeys: allKeys},
 		{args: []string{"sweep", "--yes", "widgets." + uncovered.Group}, code: exitUsage, want: "init", wantKeys: allKeys},
-		{source: "sweep.go", args: []string{"sweep", "--yes", slowConfig}, want: "sweep", dryRun: true, wantKeys: allKeys},
+		{source: "plan.go", args: []string{"plan", slowConfig}, want: "why", wantKeys: allKeys},
+		{args: []string{"sweep", "--yes", slowConfig}, want: "why", wantKeys: allKeys},
 		{source: "sweep_execute.go", args: []string{"sweep", "--yes", config, "--undo-file", filepath.Join(t.TempDir(), "a b")}, want: "undo", wantKeys: allKeys},
 		{source: "status.go", args: []string{"status", f.namespace}, want: "sweep", dryRun: true, wantKeys: allKeys},
 

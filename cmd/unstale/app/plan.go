@@ -13,6 +13,7 @@ import (
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/sweep"
@@ -114,19 +115,33 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 		}
 	}
 	if stale.Total() > 0 {
-		hints = append(hints, c.sweepHint("Remove "+printer.Describe(stale), args...))
+		sweepArgs := slices.Clone(args)
+		for _, node := range o.nodes {
+			sweepArgs = append(sweepArgs, "--node="+node)
+		}
+		hints = append(hints, c.newHint("Remove "+printer.Describe(stale), "sweep", sweepArgs...))
 	}
+	hints = append(hints, c.explainKeptLocks(plan.Reports)...)
 	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
 	return cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))
 }
 
-// sweepHint suggests a sweep that is limited to the same nodes.
-func (c *cluster) sweepHint(description string, targets ...string) printer.Hint {
-	args := slices.Clone(targets)
-	for _, node := range c.opts.nodes {
-		args = append(args, "--node="+node)
+// explainKeptLocks warns about what a sweep leaves in the targets that it must be given by name, and suggests the command that
+// the scan does.
+func (c *cluster) explainKeptLocks(reports []status.TargetReport) (hints []printer.Hint) {
+	for i := range reports {
+		target, holders := c.target(reports[i].Target), advice.LockHolders(&reports[i])
+		if c.namesTargets || !c.isSweptOnlyByName(target) || len(holders) == 0 {
+			continue
+		}
+		who := holders[0]
+		if len(holders) > 1 {
+			who += " and " + printer.Count(len(holders)-1, "more node")
+		}
+		c.addWarning(fmt.Errorf("%s is kept for %s, because a sweep skips a target with a grace period of %s unless you name it", target.Name, who, target.GracePeriod))
+		hints = append(hints, c.newHint(reviewLock, "why", holders[0]))
 	}
-	return c.newHint(description, "sweep", args...)
+	return hints
 }
 
 // warnAbout adds the warnings about maxStale, enforce, paused and --node. skipped has the reports of targets outside the plan.

@@ -89,19 +89,26 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 	return nil
 }
 
+// reviewLock describes the command that the scan, plan and sweep all suggest for a target that is swept only by name.
+const reviewLock = "Review a kept lock"
+
 func (c *cluster) scanHints(result *scan.Result, wide bool) (hints []printer.Hint) {
 	adviser, explained := c.adviser(), advice.NodeToExplain(result)
-	if explained != "" {
+	lock := adviser.LockToReview(result)
+	if explained != "" && explained != lock {
 		hints = append(hints, c.newHint("Explain a node", "why", explained))
 	}
 	if removal := adviser.RemoveAll(result, wide); removal.Total() > 0 {
 		hints = append(hints, c.newHint(printer.DescribeRemoval(removal), "sweep", removal.Args...))
 	}
-	if node := adviser.LockToReview(result); node != "" && node != explained {
-		hints = append(hints, c.newHint("Review a lock", "why", node))
+	if lock != "" {
+		hints = append(hints, c.newHint(reviewLock, "why", lock))
 	}
 	if name := advice.GuessToReview(result); name != "" && name != explained {
 		hints = append(hints, c.newHint("Review a guess", "why", name))
+	}
+	if len(hints) == 0 { // why finds a name in fields that discovery does not look at
+		hints = append(hints, c.newHint("Search for the name of a deleted node", "why", "NAME"))
 	}
 	return hints
 }

@@ -90,7 +90,7 @@ func TestScanOfDeadNodesAndPods(t *testing.T) {
 	}
 	clean := run("--exit-code").expect(t, exitOK, cleanScopeText, "The nodes themselves were not examined")
 	clean.expectAbsent(t, cleanText)
-	framework.Equal(t, strings.Count(clean.stdout+clean.stderr, "\n"), 3)
+	framework.Equal(t, strings.Count(clean.stdout+clean.stderr, "\n"), 5)
 	f.run("-n", f.namespace).expect(t, exitOK, cleanScopeText).expectAbsent(t, cleanText)
 	applyNode("joining", "False", time.Second, 4)
 	f.run("--exit-code").expect(t, exitOK, "Briefly not Ready, blocking nothing: joining\n", "unstale why joining").expectAbsent(t, cleanText)

@@ -205,7 +205,7 @@ func (f *scanFixture) checkResourceArguments() {
 	run("sweep", "mesh", "--yes").expect(t, exitUsage, "unstale init meshs.acme.io --kubeconfig=")
 
 	run("plan", "gpupol").expect(t, exitUsage, "did you mean gpupools?")
-	run("init", "nonesuch").expect(t, exitUsage, "is not a preset, a target or a resource")
+	run("init", "kured").expect(t, exitUsage, "kured is not a resource")
 }
 
 // checkWhy verifies the output of why for a deleted node, an existing Node and an unknown name.

@@ -49,9 +49,10 @@ check still applies.
 
 With --yes, nobody reviews the plan, so two more rules apply. If you pass
 --config, only what the file lists under "enforce" is removed, and nothing if it
-is paused. And if most entries of a resource look stale, or agents are delaying
-its removals for that reason, that resource is skipped. The others are cleaned,
-and the command exits with 1. Use --max-stale to change that limit.
+is paused. And a resource is skipped if more than half of its entries, and those
+of at least five nodes, look stale, or if agents are delaying its removals for
+that reason. The others are cleaned, and the command exits with 1. Use
+--max-stale to change the share. Fewer than five never cause a skip.
 
 The exit code is also 1 if a target could not be swept completely. With --node,
 it is 1 if the Node exists, or if some of its state remains. State that is kept
@@ -69,7 +70,7 @@ on purpose, by unstale.dev/keep or by "reportOnly", does not count.`,
 	addShowAllFlag(cmd, &o.showAll)
 	flags := cmd.Flags()
 	flags.StringVar(&o.maxStale, "max-stale", "",
-		"With --yes, skip a resource if more than this `percentage` of its entries is stale. Overrides maxStale, which is 50% by default")
+		"With --yes, skip a resource if more than this `percentage` of its entries, and those of at least five nodes, are stale. Overrides maxStale, which is 50% by default")
 	flags.IntVar(&o.batchSize, "batch-size", sweep.DefaultBatchSize, "Maximum number of nodes whose entries are removed in one request, from 1 to 100")
 	flags.StringVar(&o.undoFile, "undo-file", "",
 		"Path of the undo `file` to create, or - for standard output. Defaults to unstale-undo-TIME.jsonl")
@@ -136,25 +137,18 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 	return err
 }
 
-// buildAndPrintPlan suggests a separate sweep for each skipped target, and also returns their reports.
+// buildAndPrintPlan also returns the reports of the skipped targets.
 func (o *sweepOptions) buildAndPrintPlan(c *cluster, included, skipped []status.Target) (*sweep.Plan, []status.TargetReport, error) {
 	skippedPlan, err := c.buildPlan(c.cmd.Context(), skipped, o.yes)
 	if err != nil {
 		return nil, nil, err
 	}
-	var hints []printer.Hint
 	for i, report := range skippedPlan.Reports {
-		summary := fmt.Sprint(report.Stale, " stale")
 		if report.State.Failed() {
-			summary = string(report.State)
-		} else if report.Stale == 0 {
-			continue
-		}
-		c.addWarning(fmt.Errorf("skipped %s (%s), because its grace period is %s", report.Target, summary, skipped[i].GracePeriod))
-		if !report.State.Failed() {
-			hints = append(hints, c.sweepHint("If the machine is gone, and not rebooting", argumentFor(&skipped[i])))
+			c.addWarning(fmt.Errorf("skipped %s (%s), because its grace period is %s", report.Target, report.State, skipped[i].GracePeriod))
 		}
 	}
+	hints := c.explainKeptLocks(skippedPlan.Reports)
 
 	// A user who reviews the plan may approve more removals than maxStale allows. With --yes, there is no review.
 	plan, err := c.buildPlan(c.cmd.Context(), included, o.yes)

@@ -238,14 +238,13 @@ func TestSweepSkipsLongGracePeriod(t *testing.T) {
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + lockTarget)
 
 	f.sweep().
-		expect(t, exitOK, "skipped lock (1 stale), because its grace period is 1h0m0s", "unstale sweep lock --config=",
-			"Removed 3 of 3").
-		expectAbsent(t, "gone-d")
+		expect(t, exitOK, "lock is kept for gone-d", "grace period of 1h0m0s", "unstale why gone-d --config=", "Removed 3 of 3").
+		expectAbsent(t, "Widget")
 	f.expectKeys(liveKeys)
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), []string{"gone-d"})
 
-	f.run("sweep", "lock", "--dry-run").expect(t, exitOK, "gone-d").expectAbsent(t, "skipped")
-	f.sweep("--node=gone-d").expect(t, exitFailed, "unstale sweep lock --node=gone-d ").expectAbsent(t, "no state")
+	f.run("sweep", "lock", "--dry-run").expect(t, exitOK, "gone-d").expectAbsent(t, "is kept")
+	f.sweep("--node=gone-d").expect(t, exitFailed, "unstale why gone-d ").expectAbsent(t, "no state")
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), []string{"gone-d"})
 
 	// With both names, the wait is the default one.
@@ -496,5 +495,49 @@ spec: {holderIdentity: %q, leaseDurationSeconds: %d, renewTime: %q}
 		} else if exists {
 			f.server.Delete(t, leases, "kube-node-lease", tc.name) // other tests scan the shared server
 		}
+	}
+}
+
+// TestHelpNamesTheMinimumOfMaxStale compares the promise of the help with what a sweep does at that minimum.
+func TestHelpNamesTheMinimumOfMaxStale(t *testing.T) {
+	f := newFixture(t)
+	_, promise, _ := strings.Cut(runCLI(t, "sweep", "--help").stdout, "\nWith --yes")
+	promise, flags, _ := strings.Cut(promise, "\n\n")
+	for _, text := range []string{promise, flags} {
+		result{stdout: strings.Join(strings.Fields(text), " ")}.expect(t, exitOK, "at least five")
+	}
+	f.addKeys("gone-d", "gone-e")
+	f.sweep().expect(t, exitFailed, "skipped 1 resource")
+	f.server.PatchStatus(t, apiserver.TopologyAwarePolicies, f.namespace, "default", `{"status": {"nodes": {"gone-e": null}}}`)
+	f.sweep().expect(t, exitOK, "Removed 4 of 4")
+}
+
+// TestCommandsAgreeAboutALock has a holder that only another target shows to be deleted, as in the demo, and then one that the agents saw.
+func TestCommandsAgreeAboutALock(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t)) // commands without --config read the whole cluster
+	commands := [][]string{{"scan"}, {"plan"}, {"sweep", "--dry-run"}}
+	run := func(args ...string) result {
+		return runCLI(t, append(args, "--kubeconfig", f.kubeconfig)...).expect(t, exitOK)
+	}
+	expectReview := func() {
+		for _, args := range commands {
+			r := run(args...)
+			_, hint, _ := strings.Cut(r.stdout, "Review a kept lock:")
+			if !strings.HasPrefix(strings.TrimSpace(hint), "unstale why gone-b ") || strings.Contains(r.stdout, "never seen") {
+				t.Errorf("%q prints:\n%s", args, r.stdout)
+			}
+		}
+		run("why", "gone-b").expect(t, exitOK, "Kept, unless you name kured-lock", "unstale sweep kured --node=gone-b")
+	}
+	f.server.Apply(t, "default", kuredYAML("kured", "default", "gone-b"))
+	expectReview()
+	f.createReport()
+	f.setDeletedNodes(time.Minute, "gone-b")
+	expectReview()
+	run("plan", "kured").expectAbsent(t, "kept lock")
+
+	f.server.Apply(t, "default", kuredYAML("kured", "default", f.nodes[0]))
+	for _, args := range commands {
+		run(args...).expectAbsent(t, "kept lock", "is kept for")
 	}
 }

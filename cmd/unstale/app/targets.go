@@ -103,8 +103,13 @@ func (a *apiResources) find(target *status.Target) (kube.APIResource, bool) {
 	return kube.APIResource{}, false
 }
 
-// resolve returns the resource that an argument names. Its error may suggest a resource, or one of the alternatives.
+// resolve returns the resource that an argument names. alternatives holds the presets and targets that the argument could also
+// have named. The error may suggest a resource, or one of those.
 func (a *apiResources) resolve(name string, alternatives []string) (kube.APIResource, error) {
+	expected := "a resource"
+	if len(alternatives) > 0 {
+		expected = "a preset, a target or a resource"
+	}
 	for _, r := range a.served {
 		if r.HasName(name) {
 			return r, nil
@@ -116,7 +121,7 @@ func (a *apiResources) resolve(name string, alternatives []string) (kube.APIReso
 	if nearest := suggestName(name, alternatives); nearest != "" {
 		suggestion = "; did you mean " + nearest + "?"
 	}
-	return kube.APIResource{}, usageErrorf("%s is not a preset, a target or a resource of this cluster%s", printer.Quote(name), suggestion)
+	return kube.APIResource{}, usageErrorf("%s is not %s of this cluster%s", printer.Quote(name), expected, suggestion)
 }
 
 func discoverAPI(ctx context.Context, client *kube.Client) (*apiResources, error) {
@@ -242,10 +247,11 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]sta
 	if len(matches) > 0 {
 		return matches, nil
 	}
-	// Without --config, the entry and object targets of all presets are configured. A preset that matched none of them
-	// has only kernel tables, which is not an error.
-	if isPreset && c.opts.configFile == "" {
+	if isPreset && len(targetNames(preset)) == 0 { // it has only kernel tables, which is not an error
 		return nil, nil
+	}
+	if !isPreset {
+		preset, isPreset = presetForTarget(arg)
 	}
 
 	api, err := c.discover()
@@ -253,7 +259,14 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]sta
 		return nil, err
 	}
 	resource, err := api.resolve(arg, append(presetNames(), c.cfg.TargetNames()...))
-	if err != nil {
+	switch {
+	case err == nil:
+	case isPreset: // without --config, all presets are configured
+		return nil, usageErrorf("%s does not include the preset %s; omit --config to use the built-in presets, or add it to presets there",
+			c.opts.configFile, preset.Name)
+	case slices.Contains(c.cfg.TargetNames(), arg):
+		return nil, usageErrorf("%s is a target that only agents clean up, because it has neither entries nor objects", arg)
+	default:
 		return nil, err
 	}
 	matches = slices.DeleteFunc(slices.Clone(configured), func(t status.Target) bool {

@@ -117,3 +117,29 @@ func TestCalicoAPIServerIsDown(t *testing.T) {
 	bare("--exclude", "projectcalico.org").expect(t, exitOK).expectAbsent(t, "could not be read")
 	bare("sweep", "--dry-run").expect(t, exitOK, "projectcalico.org was not checked")
 }
+
+// TestKeysOfDeletedNodesAreRemoved follows the hints from the scan to the sweep of a generated target.
+func TestKeysOfDeletedNodesAreRemoved(t *testing.T) {
+	f := newFixture(t)
+	f.configure("")
+	crd := f.installOwnWidgets()
+	keys := fmt.Sprintf("{wiped.example.com/%s: a, wiped.example.com/%s: a, wiped.example.com/lost-1: a, wiped.example.com/sha256: a}", f.nodes[0], f.nodes[1])
+	f.applyWidgetWithMetadata(crd, "main", "annotations: "+keys+", labels: "+keys, "")
+	f.applyWidgetWithMetadata(crd, "remote", "annotations: {wiped.example.com/shop-1: a}", "")
+	scan := func() result { return f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK) }
+
+	scan().expect(t, exitOK, "/main, metadata.annotations", "/main, metadata.labels", "why lost-1").expectAbsent(t, "sha256", "shop-1", "why NAME")
+	f.run("why", "lost-1", "-n", f.namespace).expect(t, exitOK, "unstale init "+crd.Name())
+	generated := runCLI(t, "init", crd.Name(), "--kubeconfig", f.kubeconfig).expect(t, exitOK, "shop-1").stdout
+	if strings.Contains(generated, "FILE --trusted") {
+		t.Errorf("a sweep of all names would remove a setting:\n%s", generated)
+	}
+	_, targets, _ := strings.Cut(generated, "enforce: []\n")
+	f.configure(targets)
+	scan().expectAbsent(t, "/main, metadata.") // the targets now report the name
+	f.sweep("--node=lost-1").expect(t, exitOK, "Removed 2 of 2")
+	main := f.getWidget(crd, "main")
+	framework.Equal(t, []int{len(main.GetAnnotations()), len(main.GetLabels()), len(f.getWidget(crd, "remote").GetAnnotations())}, []int{3, 3, 1})
+	f.configure("")
+	scan().expect(t, exitOK, "why NAME")
+}

@@ -243,9 +243,12 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 			continue
 		}
 		g := group{fmt.Sprintf("A sweep would keep (%s: %s):", item.Reason, item.Message), item.Advice}
-		if item.Message == status.NodeGone {
+		switch {
+		case item.Class == v1alpha1.Stale && item.SweptOnlyByName:
+			g.heading = "Kept, unless you name " + item.Target + " in a sweep:"
+		case item.Message == status.NodeGone:
 			g.heading = "A sweep would remove:"
-		} else if item.Class == v1alpha1.Stale {
+		case item.Class == v1alpha1.Stale:
 			g.heading = "A sweep would remove (" + item.Message + "):"
 		}
 		if locations[g] == nil {
