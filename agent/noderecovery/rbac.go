@@ -1,6 +1,10 @@
 package noderecovery
 
 import (
+	"context"
+	"fmt"
+	"strings"
+
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/unstale/unstale/status"
@@ -49,4 +53,25 @@ func (p *Policy) writeVerbs() []string {
 		verbs = append(verbs, "delete")
 	}
 	return verbs
+}
+
+// checkAccess reports a missing permission to taint or delete Nodes, which would otherwise first show during an outage. One that
+// has just been lost is reported by the next sweep, because a pause through Helm revokes it before the pruner has paused.
+func (r *run) checkAccess(ctx context.Context) {
+	var denied []string
+	for _, verb := range r.Policy.writeVerbs() {
+		allowed, err := r.client.IsAllowed(ctx, verb, kube.Ref{Resource: kube.Nodes})
+		if err != nil {
+			r.addError(err)
+			return
+		}
+		if !allowed {
+			denied = append(denied, verb)
+		}
+	}
+	if len(denied) > 0 && !r.hadAccess {
+		r.report.AddMessage(status.Forbidden, fmt.Sprintf("no Node could be recovered, because the pruner may not %s Nodes; grant it %s",
+			strings.Join(denied, " or "), kube.Allow("", "", "nodes", denied...)))
+	}
+	r.hadAccess = len(denied) == 0
 }

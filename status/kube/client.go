@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/go-logr/logr"
+	authorizationv1 "k8s.io/api/authorization/v1"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -257,19 +258,27 @@ func (c *Client) CreateRaw(ctx context.Context, collection Ref, obj []byte) ([]b
 	return body, wrapError("create", collection, err)
 }
 
-// MayGet reports whether the API server says that the user may get an object. It is false after any error.
-func (c *Client) MayGet(ctx context.Context, ref Ref) bool {
-	request := fmt.Appendf(nil, `{"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
-		"spec": {"resourceAttributes": {"verb": "get", "group": %q, "resource": %q, "namespace": %q, "name": %q}}}`,
-		ref.Resource.Group, ref.Resource.Resource, ref.Namespace, ref.Name)
-	reviews := schema.GroupVersionResource{Group: "authorization.k8s.io", Version: "v1", Resource: "selfsubjectaccessreviews"}
-	response, err := c.CreateRaw(ctx, Ref{Resource: reviews}, request)
-	var review struct {
-		Status struct {
-			Allowed bool `json:"allowed"`
-		} `json:"status"`
+// IsAllowed asks whether the client's user is authorized for a verb on an object, or on a whole resource if ref has no name.
+// Kubernetes lets every authenticated user ask that, through the ClusterRole system:basic-user.
+func (c *Client) IsAllowed(ctx context.Context, verb string, ref Ref) (bool, error) {
+	review := authorizationv1.SelfSubjectAccessReview{
+		TypeMeta: metav1.TypeMeta{APIVersion: authorizationv1.SchemeGroupVersion.String(), Kind: "SelfSubjectAccessReview"},
+		Spec: authorizationv1.SelfSubjectAccessReviewSpec{ResourceAttributes: &authorizationv1.ResourceAttributes{
+			Verb: verb, Group: ref.Resource.Group, Resource: ref.Resource.Resource, Namespace: ref.Namespace, Name: ref.Name,
+		}},
 	}
-	return err == nil && json.Unmarshal(response, &review) == nil && review.Status.Allowed
+	request, err := json.Marshal(review)
+	if err != nil {
+		return false, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(CheckTimeout))
+	defer cancel()
+	response, err := c.CreateRaw(ctx, Ref{Resource: authorizationv1.SchemeGroupVersion.WithResource("selfsubjectaccessreviews")}, request)
+	if err != nil {
+		return false, err
+	}
+	err = json.Unmarshal(response, &review)
+	return review.Status.Allowed, err
 }
 
 // Patch sends a patch exactly once. subresource may be empty. The API server abandons the write at the deadline of ctx.

@@ -79,7 +79,11 @@ func configFlagOf(report *v1alpha1.SweepReport) string {
 // agent can write the report that names the ConfigMap.
 func (c *cluster) mayReadConfig(configFlag string) bool {
 	ref, ok := parseConfigMap(strings.TrimPrefix(configFlag, "--config="))
-	return ok && c.client.MayGet(c.cmd.Context(), ref)
+	if !ok {
+		return false
+	}
+	allowed, err := c.client.IsAllowed(c.cmd.Context(), "get", ref)
+	return allowed && err == nil
 }
 
 // unknownTargets are the targets of a SweepReport that are neither built in nor in the command's configuration.
