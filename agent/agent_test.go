@@ -218,7 +218,7 @@ func TestReadiness(t *testing.T) {
 	f.waitFor("an ineligible agent", func() bool { return !a.agent.status().Eligible })
 	framework.Equal(t, strings.Contains(serveGet(t, a.agent.Handler(), "/"), "this agent is ineligible"), true)
 	a.writeConfig("enforce: [typo]")
-	isRejection := func(c server.Condition) bool { return c.Name == server.ConfigurationCondition }
+	isRejection := func(c server.Condition) bool { return c.Name == "configuration" }
 	f.waitFor("both problems", func() bool {
 		s := a.agent.status()
 		return !s.Eligible && slices.ContainsFunc(s.Conditions, isRejection)

@@ -51,7 +51,7 @@ func (a *Agent) conditions() []server.Condition {
 		}
 	}
 	if configErr != nil {
-		warn(server.ConfigurationCondition, "this agent is paused until its configuration file is valid: "+configErr.Error())
+		warn("configuration", "this agent is paused until its configuration file is valid: "+configErr.Error())
 	}
 	return conditions
 }

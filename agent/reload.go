@@ -135,7 +135,7 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	cfg.generation, cfg.kernel = previous.generation+1, cleaner
 	targetNames := cfg.targetNames()
 	a.config.Store(cfg)
-	a.metrics.SetConfig(targetNames, cfg.Kernel.TargetNames(runtime.GOOS), cfg.modes, cfg.Paused)
+	a.metrics.SetConfig(slices.Concat(targetNames, cfg.Kernel.TargetNames(runtime.GOOS)), cfg.modes, cfg.Paused)
 	a.cluster.SetKernelState(cfg.initialKernelState())
 	a.publishConfig()
 	a.setPhase(phaseRunning)

@@ -72,8 +72,8 @@ func (r *Reporter) readUnservedNodes(ctx context.Context, now time.Time) {
 	for name, node := range nodes {
 		// An agent that has checked its tables is about to be ready. It keeps its state until then, because it may crash again.
 		member, isMember := r.opts.Cluster.Member(name)
-		isStarting := isMember && member.Kernel != gossip.KernelPending
-		if !isStarting && !now.Before(node.readAfter) {
+		hasCheckedTables := isMember && member.Kernel != gossip.KernelPending
+		if !hasCheckedTables && !now.Before(node.readAfter) {
 			due = append(due, name)
 		}
 	}

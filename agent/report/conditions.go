@@ -26,7 +26,7 @@ var nodeProblems = []struct {
 }
 
 // overallState decides the health of the agents, which everything else only displays. The state is OK only if every
-// configured job was recently seen to work, and the message names each cause of any other. isReporter is true if this agent
+// configured job was recently seen to work, and the message explains any other state. isReporter is true if this agent
 // sends the report's heartbeat. previous and previousMessage are from before this update.
 func overallState(
 	report *v1alpha1.SweepReport, in *syncInput, isReporter bool, previous v1alpha1.State, previousMessage string,

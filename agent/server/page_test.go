@@ -54,7 +54,7 @@ func newLargeView(members, entries int) *View {
 			Conditions: []Condition{
 				{Name: "started", OK: true},
 				{
-					Name:    ConfigurationCondition,
+					Name:    "configuration",
 					OK:      true,
 					Message: "this agent is paused until its configuration file is valid: gracePeriood: unknown field", // a deliberate typo
 				},

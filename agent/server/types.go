@@ -34,9 +34,6 @@ type Status struct {
 	OwnedResources int             `json:"ownedResources"` // number of resources that this agent owns
 }
 
-// ConfigurationCondition names the condition that reports a rejected configuration file.
-const ConfigurationCondition = "configuration"
-
 // Condition is a readiness check.
 type Condition struct {
 	Name    string `json:"name"`    // name of the check

@@ -2,7 +2,6 @@ package telemetry
 
 import (
 	"net/http"
-	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -157,13 +156,12 @@ func (m *Metrics) Handler() http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4}) // further requests get a 503
 }
 
-// SetConfig records the configuration in use. It initializes the series of each configured target, and deletes the series of
-// targets that are no longer configured.
-func (m *Metrics) SetConfig(targets, kernelTargets []string, modes map[string]status.Mode, paused bool) {
+// SetConfig records the configuration in use. It initializes the series of each target, including the kernel tables, and
+// deletes the series of targets that are no longer configured.
+func (m *Metrics) SetConfig(targets []string, modes map[string]status.Mode, paused bool) {
 	m.paused.Set(boolToFloat(paused))
 
-	all := slices.Concat(targets, kernelTargets)
-	formerTargets := sets.New(m.targets...).Delete(all...)
+	formerTargets := sets.New(m.targets...).Delete(targets...)
 	for target := range formerTargets {
 		labels := prometheus.Labels{"target": target}
 		m.sweeps.DeletePartialMatch(labels)
@@ -174,13 +172,10 @@ func (m *Metrics) SetConfig(targets, kernelTargets []string, modes map[string]st
 	}
 
 	for _, target := range targets {
-		m.sweeps.WithLabelValues(target, string(status.OK)) // creates the series with a value of 0
-	}
-	for _, target := range all {
 		m.removed.WithLabelValues(target) // increase() would miss the removals with which a series appears
 		m.enforced.WithLabelValues(target).Set(boolToFloat(modes[target] == status.Enforce))
 	}
-	m.targets = all
+	m.targets = targets
 }
 
 // SetConfigError records whether the configuration file is in use. A non-nil err means that the file was rejected.

@@ -108,7 +108,7 @@ func newPopulatedMetrics() *Metrics {
 	m.observeSweep(&status.TargetReport{Target: "nri", Result: v1alpha1.Result{State: status.Unavailable}}, time.Hour)
 
 	// Reloads, node recovery and API requests.
-	m.SetConfig([]string{"nri"}, nil, map[string]status.Mode{"nri": status.Enforce}, false)
+	m.SetConfig([]string{"nri"}, map[string]status.Mode{"nri": status.Enforce}, false)
 	m.SetConfigError(errors.New("bad"))
 	m.recoveries.WithLabelValues("Taint").Inc()
 	m.refusals.WithLabelValues("ControlPlane").Inc()
@@ -187,12 +187,9 @@ func TestTargetSeries(t *testing.T) {
 	m := NewMetrics("v1.2.3")
 	r := newTestRecorder(m, nil)
 
-	// Configuring a target creates its counters before any sweep, so that Prometheus sees the first increase.
+	// Configuring a target creates its counter of removals before any sweep, so that Prometheus sees the first increase.
 	modes := map[string]status.Mode{"nri": status.Report, "nfd": status.Enforce, "conntrack": status.Enforce, "hns": status.Enforce}
-	m.SetConfig([]string{"nri", "nfd"}, []string{"conntrack"}, modes, false)
-	assertSamples(t, m, "unstale_sweeps_total",
-		`unstale_sweeps_total{state="OK",target="nfd"} 0`,
-		`unstale_sweeps_total{state="OK",target="nri"} 0`)
+	m.SetConfig([]string{"nri", "nfd", "conntrack"}, modes, false)
 	assertSamples(t, m, "unstale_removed_entries_total",
 		`unstale_removed_entries_total{target="conntrack"} 0`,
 		`unstale_removed_entries_total{target="nfd"} 0`,
@@ -225,7 +222,7 @@ func TestTargetSeries(t *testing.T) {
 
 	// Removing nri and conntrack from the configuration deletes their remaining series. The nfd series stay, and show
 	// the pause.
-	m.SetConfig([]string{"nfd"}, nil, map[string]status.Mode{"nfd": status.Report}, true)
+	m.SetConfig([]string{"nfd"}, map[string]status.Mode{"nfd": status.Report}, true)
 	assertSamples(t, m, "unstale_paused", "unstale_paused 1")
 	assertSamples(t, m, "unstale_target_enforced", `unstale_target_enforced{target="nfd"} 0`)
 	text := scrape(t, m)

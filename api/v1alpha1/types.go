@@ -63,7 +63,7 @@ type SweepReportStatus struct {
 	// Nodes holds the status of each agent, keyed by node name. An agent's entry is removed when it shuts down.
 	// +mapType=atomic
 	Nodes map[string]AgentStatus `json:"nodes,omitempty"`
-	// AbsentAgents lists the agents that should be running, but are not known to be, by node name or, for static peers, by address. The state is AgentsUnreachable if the pod is ready, but gossip cannot reach it. With kernel tables, it is NotSwept if the Node is Ready and the pod has not been for two minutes, and Pending until that is known.
+	// AbsentAgents maps each node whose agent is expected but absent to a reason. That is AgentsUnreachable if gossip cannot reach its ready pod, NotSwept if the Node is Ready but the pod has been unready for two minutes, and Pending until that has been checked. The last two apply only if kernel tables are configured. Static peers are listed by address.
 	// +mapType=atomic
 	AbsentAgents map[string]State `json:"absentAgents,omitempty"`
 	// Targets holds the status of each configured target, sorted by name.

@@ -81,12 +81,12 @@ spec:
                   description: State is the reason for the health of a target, or
                     of all agents.
                   type: string
-                description: AbsentAgents lists the agents that should be running,
-                  but are not known to be, by node name or, for static peers, by address.
-                  The state is AgentsUnreachable if the pod is ready, but gossip cannot
-                  reach it. With kernel tables, it is NotSwept if the Node is Ready
-                  and the pod has not been for two minutes, and Pending until that
-                  is known.
+                description: AbsentAgents maps each node whose agent is expected but
+                  absent to a reason. That is AgentsUnreachable if gossip cannot reach
+                  its ready pod, NotSwept if the Node is Ready but the pod has been
+                  unready for two minutes, and Pending until that has been checked.
+                  The last two apply only if kernel tables are configured. Static
+                  peers are listed by address.
                 type: object
                 x-kubernetes-map-type: atomic
               blocked:

@@ -15,14 +15,12 @@ tests:
   - {series: 'unstale_target_state{job="unstale", instance="a", target="nfd", state="NotInstalled"}', values: 1x180}
   - {series: 'unstale_node_recovery_actions_total{job="unstale", instance="a", action="Untaint"}', values: 0x20 1x160}
   - {series: 'unstale_owned_resources{job="unstale", instance="a"}', values: 2x180}
-  - {series: 'unstale_sweeps_total{job="unstale", instance="a", target="nri", state="OK"}', values: 0+0.2x180}
   - {series: 'unstale_entries{job="unstale", instance="a", target="nri", class="Live"}', values: 1000x180}
   - {series: 'unstale_entries{job="unstale", instance="a", target="nri", class="Stale"}', values: 5x180}
   - {series: 'unstale_entries{job="unstale", instance="a", target="nri", class="Blocked"}', values: 0x180}
   - {series: 'unstale_entries{job="unstale", instance="a", target="nri", class="Unverified"}', values: 5x180}
   - {series: 'unstale_removed_entries_total{job="unstale", instance="a", target="nri"}', values: 0x60 0+1x120}
   - {series: 'unstale_gossip_problems_total{job="unstale", instance="a", problem="Overloaded"}', values: 0x60 1x120}
-  - {series: 'unstale_config_last_reload_successful{job="unstale", instance="a"}', values: 1x180}
   promql_expr_test:
   - {expr: 'count(ALERTS) or vector(0)', eval_time: 30m, exp_samples: [{labels: '{}', value: 0}]}
   - {expr: 'count(ALERTS{alertstate="firing"}) or vector(0)', eval_time: 3h, exp_samples: [{labels: '{}', value: 0}]}

@@ -6,7 +6,7 @@ import (
 )
 
 // HealthStep returns what to do about the most severe problem of the agents themselves, or "" if they have none. state is
-// that of the report. The messages of the targets say what to do about those.
+// the report's overall state. A failing target has its advice in its own message.
 func HealthStep(report *v1alpha1.SweepReportStatus, state v1alpha1.State) string {
 	nodes := report.NodesByState()
 	switch {

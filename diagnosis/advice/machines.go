@@ -82,9 +82,9 @@ func keepControlPlane(f *facts) *stuck.Step {
 	switch {
 	case f.State == stuck.Terminating:
 		step.Action = stuck.CheckFinalizer
-		step.Instruction = "Leave the machine on, and let its pods run. The Node belongs to the control plane, whose other Ready Nodes are no majority without it. " +
-			"To retire it, first repair or add control plane Nodes until they are."
-		step.Expect += " Other steps follow once the others are a majority, not counting those that are terminating too."
+		step.Instruction = "Leave the machine on, and let its pods run. This is a control plane Node, and too few others are Ready to form a majority without it. " +
+			"Before you retire it, repair or add control plane Nodes."
+		step.Expect += " Other steps follow once a majority is Ready and not terminating."
 		step.HelpURL = stuck.HelpURL + "#control-plane-nodes"
 	case f.RenamedTo != "":
 		renamed := checkRenamedHost(f)
@@ -133,17 +133,15 @@ func checkRenamedHost(f *facts) *stuck.Step {
 const registerOrStop = "Restart the kubelet, so that the Node registers again. If the Node is meant to be gone, stop its pods on that machine, including the agent."
 
 func repairKubelet(f *facts) *stuck.Step {
-	step := &stuck.Step{
-		Action: stuck.RepairMachine,
-		Instruction: "The machine is on, because its unstale agent is still running. So its pods may be running too. " +
-			"Restart the kubelet and check its connection to the API server, or power the machine off.",
-		Expect: "Until then, free none of its pods or volumes: a second copy of a pod can corrupt data. " +
-			"Once the machine is off, its agent is reported as missing within a few minutes, and other steps follow.",
-	}
+	remedy := "Restart the kubelet and check its connection to the API server, or power the machine off."
+	outcome := "Once the machine is off, its agent is reported as missing within a few minutes, and other steps follow."
 	if f.gone {
-		step.Instruction = "The machine is on, because its unstale agent is still running. So its pods may be running too. " + registerOrStop
-		step.Expect = "Until then, free none of its pods or volumes: a second copy of a pod can corrupt data. " +
-			"Once its agent has stopped, that is reported within a few minutes, and other steps follow."
+		remedy, outcome = registerOrStop, "Once its agent has stopped, that is reported within a few minutes, and other steps follow."
+	}
+	step := &stuck.Step{
+		Action:      stuck.RepairMachine,
+		Instruction: "The machine is on, because its unstale agent is still running. So its pods may be running too. " + remedy,
+		Expect:      "Until then, free none of its pods or volumes: a second copy of a pod can corrupt data. " + outcome,
 	}
 	if f.Tainted {
 		step.Instruction += " If it stays on, remove the out-of-service taint now."

@@ -49,10 +49,10 @@ check still applies.
 
 With --yes, nobody reviews the plan, so two more rules apply. If you pass
 --config, only what the file lists under "enforce" is removed, and nothing if it
-is paused. And a resource is skipped if more than half of its entries, and those
-of at least five nodes, look stale, or if agents are delaying its removals for
-that reason. The others are cleaned, and the command exits with 1. Use
---max-stale to change the share. Fewer than five never cause a skip.
+is paused. And a resource is skipped if more than half of its entries look stale
+and they belong to at least five nodes, or if agents are holding its removals.
+The other resources are cleaned, and the command exits with 1. Use --max-stale
+to change the share.
 
 The exit code is also 1 if a target could not be swept completely. With --node,
 it is 1 if the Node exists, or if some of its state remains. State that is kept
@@ -70,7 +70,7 @@ on purpose, by unstale.dev/keep or by "reportOnly", does not count.`,
 	addShowAllFlag(cmd, &o.showAll)
 	flags := cmd.Flags()
 	flags.StringVar(&o.maxStale, "max-stale", "",
-		"With --yes, skip a resource if more than this `percentage` of its entries, and those of at least five nodes, are stale. Overrides maxStale, which is 50% by default")
+		"With --yes, skip a resource if more than this `percentage` of its entries are stale and they belong to at least five nodes. Overrides maxStale, which is 50% by default")
 	flags.IntVar(&o.batchSize, "batch-size", sweep.DefaultBatchSize, "Maximum number of nodes whose entries are removed in one request, from 1 to 100")
 	flags.StringVar(&o.undoFile, "undo-file", "",
 		"Path of the undo `file` to create, or - for standard output. Defaults to unstale-undo-TIME.jsonl")
