@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -56,12 +57,13 @@ type Collector struct {
 func (c *Collector) Run(ctx context.Context) {
 	c.Index.startCollecting()
 	var reportedAt time.Time
+	var backoff time.Duration
 	reportedErr := errNotListed // a start is not worth a report
 	for pause := time.Second; sleep.For(ctx, pause) == nil; {
 		pause = time.Second
 		start := time.Now()
 		due, err := c.Index.due(c.GracePeriod)
-		upToDate := errors.Is(err, reportedErr) && (err != nil || start.Sub(reportedAt) < recheckInterval)
+		upToDate := errors.Is(err, reportedErr) && (err != nil || start.Sub(reportedAt) < cmp.Or(backoff, recheckInterval))
 		if len(due) == 0 && upToDate {
 			continue
 		}
@@ -88,6 +90,7 @@ func (c *Collector) Run(ctx context.Context) {
 		if err != nil {
 			report.State, report.Message = dataplane.StateOf(err)
 		}
+		backoff = report.NextBackoff(backoff, recheckInterval)
 		c.OnReports([]scrub.TargetReport{report}, time.Since(start))
 	}
 }

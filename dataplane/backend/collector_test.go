@@ -291,6 +291,23 @@ func TestFailuresAreRetried(t *testing.T) {
 	}
 }
 
+// TestFailedCheckIsRepeatedSoon lets the periodic check of an idle table fail once.
+func TestFailedCheckIsRepeatedSoon(t *testing.T) {
+	run(t, true, func(f *fixture) {
+		f.readErr = errTest
+		for range 300 {
+			if f.wait(time.Second); f.last.State != v1alpha1.OK {
+				break
+			}
+		}
+		failed := f.last.State
+		f.readErr = nil
+		if f.wait(5 * time.Second); failed != v1alpha1.Unavailable || f.last.State != v1alpha1.OK {
+			f.t.Errorf("got the states %s and %s, want Unavailable and then OK", failed, f.last.State)
+		}
+	})
+}
+
 func TestLiveBackendIsRechecked(t *testing.T) {
 	run(t, true, func(f *fixture) {
 		f.unlist("a")

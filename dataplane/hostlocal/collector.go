@@ -1,6 +1,7 @@
 package hostlocal
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -51,8 +52,9 @@ func (c *Collector) Releases() []podip.Release {
 	return nil
 }
 
-// Run checks the networks every GracePeriod until ctx is canceled.
+// Run checks the networks every GracePeriod until ctx is canceled. It repeats a failed check sooner, with a backoff.
 func (c *Collector) Run(ctx context.Context, onReports func([]scrub.TargetReport, time.Duration)) {
+	var backoff time.Duration
 	for ctx.Err() == nil {
 		start := time.Now()
 		report := c.Check(ctx, start)
@@ -60,7 +62,8 @@ func (c *Collector) Run(ctx context.Context, onReports func([]scrub.TargetReport
 			return // an interrupted check says nothing about the networks
 		}
 		onReports([]scrub.TargetReport{report}, time.Since(start))
-		_ = sleep.For(ctx, GracePeriod)
+		backoff = report.NextBackoff(backoff, GracePeriod)
+		_ = sleep.For(ctx, cmp.Or(backoff, GracePeriod))
 	}
 }
 

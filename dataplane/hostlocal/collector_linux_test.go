@@ -179,7 +179,7 @@ func TestTiming(t *testing.T) {
 		"the IP is reassigned":   {func(f *fixture) { f.write(otherID) }, 20 * time.Minute},
 		"the sandbox is listed":  {func(f *fixture) { f.sandboxes[leakedID] = podip.Sandbox{} }, 30 * time.Minute},
 		"a pod has the IP":       {func(f *fixture) { f.pods[0].IPs = []netip.Addr{leakedIP} }, 30 * time.Minute},
-		"the runtime is stopped": {func(f *fixture) { f.runtimeErr = errors.New("failed") }, 30 * time.Minute},
+		"the runtime is stopped": {func(f *fixture) { f.runtimeErr = errors.New("failed") }, 20*time.Minute + 2*time.Second}, // a retry starts the wait again
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

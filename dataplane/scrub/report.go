@@ -23,6 +23,15 @@ type TargetReport struct {
 	SweptIPs map[netip.Addr]bool
 }
 
+// NextBackoff returns how soon to check a failing target again, given the previous result of NextBackoff. It is zero if the
+// target works. Without such a check, a short failure would be reported until the next regular one.
+func (r *TargetReport) NextBackoff(previous, limit time.Duration) time.Duration {
+	if r.State.Health() == v1alpha1.Healthy {
+		return 0
+	}
+	return min(max(2*previous, retryInterval), limit)
+}
+
 // Finding is an entry and the decision on it.
 type Finding struct {
 	dataplane.Entry

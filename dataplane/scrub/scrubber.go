@@ -59,7 +59,7 @@ type Scrubber struct {
 	// peersRemovedAt has the IPs whose peer entries were removed within the last peerWindow. Only sweeps use it.
 	peersRemovedAt map[netip.Addr]time.Time
 	failures       map[string]failures // by target; used only by updateStates
-	runtimeBackoff time.Duration       // used only by updateStates
+	checkBackoff   time.Duration       // used only by updateStates
 
 	mu       sync.Mutex
 	tracker  *podip.Tracker // guarded by mu

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
@@ -75,10 +76,6 @@ func (s *Scrubber) updateStates(ctx context.Context, sw *sweep, reports []Target
 	var nodeError string
 	if runtimeErr != nil && ctx.Err() == nil {
 		nodeError = runtimeErr.Error()
-		s.runtimeBackoff = min(max(2*s.runtimeBackoff, retryInterval), recheckInterval)
-		s.checkAt = s.Now().Add(s.runtimeBackoff)
-	} else {
-		s.runtimeBackoff = 0
 	}
 	if s.saveErr != "" {
 		nodeError = s.saveErr
@@ -88,11 +85,16 @@ func (s *Scrubber) updateStates(ctx context.Context, sw *sweep, reports []Target
 	}
 
 	pending := groupByIP(s.scheduledReleasesLocked(s.restorer.Revocations()))
+	var backoff time.Duration
 	for i := range reports {
 		report := &reports[i]
 		failed := s.failures[report.Target].after(report)
 		maps.DeleteFunc(failed, func(ip netip.Addr, _ string) bool { return pending[ip] == nil })
 		s.failures[report.Target] = failed
 		report.applyFailures(nodeError, failed)
+		backoff = max(backoff, report.NextBackoff(s.checkBackoff, recheckInterval))
+	}
+	if s.checkBackoff = backoff; backoff > 0 {
+		s.checkAt = s.Now().Add(backoff)
 	}
 }

@@ -92,6 +92,19 @@ func TestStateOfIdleNode(t *testing.T) {
 	})
 }
 
+func TestStateAfterOneFailedRead(t *testing.T) {
+	withTargets(t, []targetSpec{{name: "t"}}, func(f *fixture) {
+		f.tables["t"].setErrAfterRead(errCheck)
+		f.reload()
+		f.wait(time.Second)
+		f.expectState("t", v1alpha1.Unavailable, errCheck.Error())
+
+		f.tables["t"].setErrAfterRead(nil)
+		f.wait(5 * time.Second)
+		f.expectState("t", v1alpha1.OK, "")
+	})
+}
+
 func TestPlanStateWithoutRuntime(t *testing.T) {
 	targets := []Target{newNodeTarget("t", newMemTable(t, "t"))}
 	pods := &Snapshot{Runtime: &fakeRuntime{err: errCheck}}
