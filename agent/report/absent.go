@@ -26,21 +26,21 @@ type unservedNodes struct {
 
 type unservedNode struct {
 	readAfter time.Time      // when its Node should next be read
-	state     v1alpha1.State // Pending, NotSwept, or empty if the Node is down
+	state     v1alpha1.State // Pending, NotSwept, or empty if there is nothing to scrub
 }
 
 // findAbsentAgents returns the states for status.absentAgents. An agent whose pod is not ready
 // matters only if it has kernel tables to scrub, because the other agents take over the rest of its work.
 func (r *Reporter) findAbsentAgents(ctx context.Context, in *syncInput) map[string]v1alpha1.State {
 	unserved := map[string]*unservedNode{}
-	if len(r.kernelTables(in)) > 0 {
+	if len(in.LinuxTables)+len(in.WindowsTables) > 0 {
 		for name := range r.opts.Elector.NotServing() {
 			// A new pod has as long to become ready as a new owner has to take over.
 			unserved[name] = cmp.Or(r.unserved.byName[name], &unservedNode{readAfter: in.now.Add(handOverTimeout), state: v1alpha1.Pending})
 		}
 	}
 	r.unserved.byName = unserved
-	r.readUnservedNodes(ctx, in.now)
+	r.readUnservedNodes(ctx, in)
 
 	absent := map[string]v1alpha1.State{}
 	for name, node := range unserved {
@@ -66,8 +66,8 @@ func setAbsentAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 }
 
 // readUnservedNodes reads the Nodes that have been due for the longest time. One that cannot be read keeps its state.
-func (r *Reporter) readUnservedNodes(ctx context.Context, now time.Time) {
-	nodes := r.unserved.byName
+func (r *Reporter) readUnservedNodes(ctx context.Context, in *syncInput) {
+	nodes, now := r.unserved.byName, in.now
 	var due []string
 	for name, node := range nodes {
 		// An agent that has checked its tables is about to be ready. It keeps its state until then, because it may crash again.
@@ -88,19 +88,27 @@ func (r *Reporter) readUnservedNodes(ctx context.Context, now time.Time) {
 	for _, name := range due[:min(len(due), maxNodeReads)] {
 		var node corev1.Node
 		if err := r.opts.Client.Get(ctx, kube.Ref{Resource: kube.Nodes, Name: name}, &node); err == nil || kube.IsNotFound(err) {
-			nodes[name].state = stateWithoutAgent(&node, now)
+			nodes[name].state = stateWithoutAgent(&node, in)
 		}
 		nodes[name].readAfter = now
 	}
 }
 
-// stateWithoutAgent returns NotSwept for a Node that runs pods, and "" for one that is down, which leaves nothing to scrub.
-func stateWithoutAgent(node *corev1.Node, now time.Time) v1alpha1.State {
+// stateWithoutAgent returns NotSwept for a Node that runs pods, and "" if there is nothing to scrub, because the Node is down
+// or its OS has no tables.
+func stateWithoutAgent(node *corev1.Node, in *syncInput) v1alpha1.State {
+	tables := in.LinuxTables
+	if node.Labels[corev1.LabelOSStable] == string(corev1.Windows) {
+		tables = in.WindowsTables
+	}
+	if len(tables) == 0 {
+		return ""
+	}
 	for _, condition := range node.Status.Conditions {
 		if condition.Type != corev1.NodeReady || condition.Status != corev1.ConditionTrue {
 			continue
 		}
-		if now.Sub(condition.LastTransitionTime.Time).Abs() < v1alpha1.HeartbeatInterval/2 {
+		if in.now.Sub(condition.LastTransitionTime.Time).Abs() < v1alpha1.HeartbeatInterval/2 {
 			return v1alpha1.Pending // after a reboot, the Node is Ready before its pods are
 		}
 		return v1alpha1.NotSwept

@@ -29,9 +29,9 @@ func newStatusCommand(global *globalOptions) *cobra.Command {
 		Long: `Summarize the SweepReport that the agents maintain. NAME is required only if the
 cluster has more than one.
 
-The health is Healthy, Degraded or Unknown. It is Healthy only if every configured
-job was recently seen to work, including the kernel tables of each node. A pause
-makes it Degraded, but stale state does not.`,
+The health is Healthy, Degraded or Unknown. It is Healthy only if every
+configured job was recently seen to work, including the kernel tables of each
+node. A pause makes it Degraded, but stale state does not.`,
 		Example: `  unstale status
   unstale status --exit-code -o json`,
 		Args: cobra.MaximumNArgs(1),

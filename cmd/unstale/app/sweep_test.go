@@ -238,7 +238,7 @@ func TestSweepSkipsLongGracePeriod(t *testing.T) {
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + lockTarget)
 
 	f.sweep().
-		expect(t, exitOK, "lock is kept for gone-d", "grace period of 1h0m0s", "unstale why gone-d --config=", "Removed 3 of 3").
+		expect(t, exitOK, "lock is kept for gone-d", "grace period is 1h0m0s", "unstale why gone-d --config=", "Removed 3 of 3").
 		expectAbsent(t, "Widget")
 	f.expectKeys(liveKeys)
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), []string{"gone-d"})

@@ -173,6 +173,16 @@ func TestVerdict(t *testing.T) {
 			},
 			want: v1alpha1.NotSwept, within: 4 * time.Minute, output: "the agent's pod on broken",
 		},
+		"only Windows has tables, and none of its agents starts": {
+			run: func(f *fixture) {
+				f.setReady(corev1.ConditionTrue, "linux", "windows")
+				f.nodes["windows"].Labels[corev1.LabelOSStable] = "windows"
+				f.addEndpoint("linux").Conditions.Serving = new(false)
+				f.addEndpoint("windows").Conditions.Serving = new(false)
+				f.installBroken("kernel: {stateDir: '$STATE', conntrack: {enabled: false}}")
+			},
+			want: v1alpha1.NotSwept, within: 4 * time.Minute, output: "Ready Nodes: windows\n",
+		},
 		"an agent has crashed, and the reporter changes": {
 			run: func(f *fixture) {
 				f.crash(without(f.startScrubbing(4), f.report.Status.Reporter)[0])
