@@ -128,7 +128,7 @@ func removeFinalizer(name string, ref []string, finalizer string, index int, con
 }
 
 // forHungDeletion returns the step for a custom resource, or nil if only Kubernetes' protections hold it. The step has a command
-// only if one of the nodes explains why the finalizer's controller would never act, and the object names no existing Node.
+// only if one of the nodes explains why the finalizer's controller would never act, and the object names no existing Node or API server.
 func forHungDeletion(d *scan.HungDeletion, nodes []*scan.Node) *stuck.Step {
 	i := slices.IndexFunc(d.Finalizers, isRemovable)
 	if i < 0 {
@@ -152,8 +152,8 @@ func forHungDeletion(d *scan.HungDeletion, nodes []*scan.Node) *stuck.Step {
 		step.Instruction += " The object is about the Node " + d.Node + ", which exists, so the controller may be waiting for something that still runs there."
 	case mention == nil:
 		step.Instruction += ` If it waits for a node that is gone, pass that node's name or address to "unstale why".`
-	case mention.ExistingNode != "": // without the finalizer, the garbage collector would delete what runs there
-		step.Instruction += " The object also names the Node " + mention.ExistingNode + ", which exists, so the controller may be protecting something that is still in use."
+	case mention.InUse != "": // without the finalizer, the garbage collector would delete what runs there
+		step.Instruction += " The object also names " + mention.InUse + ", so the controller may be protecting something that is still in use."
 	case d.Machine: // without its object, a machine that still runs is lost to its controller
 		step.Instruction = nameOnlyCopies(volumes) + checkController(d.String(), d.Finalizers[i]) + endMachine + "."
 	default:

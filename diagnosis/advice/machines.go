@@ -23,15 +23,16 @@ func untaint(f *facts) *stuck.Step {
 	}
 }
 
-// checkDrain says nothing about the machine, because the Node is Ready, and its pods may be protected on purpose.
+// checkDrain does not suggest ending the machine, because the Node is Ready, and its pods may be protected on purpose.
 func checkDrain(f *facts) *stuck.Step {
 	if len(f.Undrained) == 0 {
 		return nil
 	}
 	step := &stuck.Step{
 		Action: stuck.CheckFinalizer,
-		Instruction: "The deletion of the Node may be waiting for what still runs on it: " + listFirst(f.Undrained) + ". Let that finish, or find out what keeps it " +
-			"from being evicted, such as a PodDisruptionBudget or the annotation karpenter.sh/do-not-disrupt.",
+		// Once the Node is drained, its controller may end the machine.
+		Instruction: nameOnlyCopies(f.OnlyCopies) + "The deletion of the Node may be waiting for what still runs on it: " + listFirst(f.Undrained) +
+			". Let that finish, or find out what keeps it from being evicted, such as a PodDisruptionBudget or the annotation karpenter.sh/do-not-disrupt.",
 		Expect: "If nothing protects a pod and it still stays, check the controller of the Node's finalizers, or drain the Node yourself. " +
 			"Other steps follow once these pods are gone.",
 	}
@@ -130,7 +131,7 @@ func checkRenamedHost(f *facts) *stuck.Step {
 }
 
 // registerOrStop never says to power off the machine of a deleted Node, which may be running under a new name, or as the control plane.
-const registerOrStop = "Restart the kubelet, so that the Node registers again. If the Node is meant to be gone, stop its pods on that machine, including the agent."
+const registerOrStop = "Restart the kubelet, so that the Node registers again. If the Node is meant to be gone, stop its pods on that machine, including the agent, but not an API server or etcd."
 
 func repairKubelet(f *facts) *stuck.Step {
 	remedy := "Restart the kubelet and check its connection to the API server, or power the machine off."

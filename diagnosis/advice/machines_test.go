@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	endsMachine = regexp.MustCompile(`end (its|the) machine|delete the [A-Za-z ]+ Machine|terminates the instance`)
+	endsMachine = regexp.MustCompile(`end (its|the) machine|delete the [A-Za-z ]+ Machine|terminates the instance|drain the Node`)
 	stopsNode   = regexp.MustCompile(endsMachine.String() + `|(?i:drain|evict|reboot the|power(ed)? (it |the machine )?off|once it is off|remove (its|the) etcd member|delete (the|this) Node)`)
 )
 

@@ -55,17 +55,24 @@ type itemID struct {
 	resource, namespace, name string
 }
 
-// existingNames returns the Node for each name, short name, hostname label and address of the existing Nodes.
+// existingNames describes what is in use under each name, short name, hostname label and address of the existing Nodes, and under
+// each address of an API server.
 func existingNames(nodes Nodes, found *stuck.Result) map[string]string {
 	names := map[string]string{}
-	maps.Copy(names, found.ByHostname)
-	for ip, name := range found.ByAddress {
-		names[ip.String()] = name
+	for _, ip := range found.APIServers {
+		names[ip.String()] = "the address " + ip.String() + " of a running API server"
 	}
-	for _, name := range slices.Sorted(maps.Keys(nodes)) { // a name sorts before those that it is short for
-		names[name] = name
-		if short, _, _ := strings.Cut(name, "."); names[short] == "" && strings.ContainsFunc(short, unicode.IsLetter) {
-			names[short] = name
+	add := func(name, node string) { names[name] = "the Node " + node + ", which exists" }
+	for hostname, node := range found.ByHostname {
+		add(hostname, node)
+	}
+	for ip, node := range found.ByAddress {
+		add(ip.String(), node)
+	}
+	for _, node := range slices.Sorted(maps.Keys(nodes)) { // a name sorts before those that it is short for
+		add(node, node)
+		if short, _, _ := strings.Cut(node, "."); names[short] == "" && strings.ContainsFunc(short, unicode.IsLetter) {
+			add(short, node)
 		}
 	}
 	return names
@@ -101,8 +108,8 @@ func (s *search) newMatcher() *matcher {
 	return m
 }
 
-// find returns the wanted nodes whose names text contains between separators, and the first existing Node that it names. Of
-// overlapping names, the first and longest one counts.
+// find returns the wanted nodes whose names text contains between separators, and the first of existingNames that it
+// has. Of overlapping names, the first and longest one counts.
 func (m *matcher) find(text string) (nodes sets.Set[*Node], existing string) {
 	for start := 0; start < len(text); start++ {
 		if !startsWord(text, start) || isSeparator(rune(text[start])) {
@@ -181,7 +188,7 @@ func (m *mentionSearch) add(raw []byte) error {
 			return err
 		}
 		m.object.HeldBy = kube.FirstFinalizers(obj.GetFinalizers())
-		_, m.object.ExistingNode = m.find(escapedSpace.Replace(string(searched)))
+		_, m.object.InUse = m.find(escapedSpace.Replace(string(searched)))
 	}
 	m.walk(obj.Object)
 	if m.fields >= maxFieldsPerResource {

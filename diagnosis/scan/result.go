@@ -167,8 +167,8 @@ type Mention struct {
 	FinalizerIndex int    `json:"-"`
 	// HeldBy lists the first few finalizers of a terminating object.
 	HeldBy []string `json:"-"`
-	// ExistingNode is the first existing Node whose name, short name, hostname or address is also in a terminating object.
-	ExistingNode string `json:"-"`
+	// InUse describes the first existing Node or API server that a terminating object also names, or is empty.
+	InUse string `json:"-"`
 	// InStatus is true if a field can be changed only through the status subresource, and is not inside nested lists.
 	InStatus bool `json:"-"`
 }

@@ -43,6 +43,7 @@ func (c *cluster) isOlder(t time.Time, age time.Duration) bool {
 // decide completes the Nodes, adds the names that only pods have, and sorts all of them into a result.
 func (c *cluster) decide() *Result {
 	result := &Result{Others: map[string]*Node{}, Absent: map[string]*Node{}, ByAddress: map[netip.Addr]string{}, ByHostname: map[string]string{}}
+	result.APIServers = c.apiServers.UnsortedList()
 	c.markControlPlane()
 	c.markOutages()
 	c.markRenamedHosts()

@@ -74,6 +74,8 @@ type Result struct {
 	ReadyNodes int
 	// ByAddress names a Node for each address of the existing Nodes. It prefers one whose kubelet reports.
 	ByAddress map[netip.Addr]string
+	// APIServers holds the addresses in APIServerSlice. Their machines may have no Node.
+	APIServers []netip.Addr
 	// ByHostname names a Node for each hostname label of the existing Nodes.
 	ByHostname map[string]string
 	// ByMissingHostname holds the unscheduled pods that select a hostname that no Node has. That is no evidence that one had.

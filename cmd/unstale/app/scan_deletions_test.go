@@ -81,14 +81,18 @@ func TestRunningVMKeepsItsFinalizer(t *testing.T) {
 	}
 }
 
-// TestClusterOfLiveNodesKeepsItsFinalizer covers objects that list a lost node next to one that exists, by any of its names.
+// TestClusterOfLiveNodesKeepsItsFinalizer covers objects that list a lost node next to one that exists, by any of its names, or
+// next to an API server.
 func TestClusterOfLiveNodesKeepsItsFinalizer(t *testing.T) {
 	f := newFixtureOn(t, emptyServer(t)) // the Node has a fixed name and address
 	f.configure("")
 	crd := f.installOwnWidgets()
 	f.server.Apply(t, "", `{apiVersion: v1, kind: Node, metadata: {name: store-1.example, labels: {kubernetes.io/hostname: rack-1}},
 		status: {addresses: [{type: InternalIP, address: 10.5.0.1}]}}`)
+	f.server.Apply(t, "default", `{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: kubernetes}, addressType: IPv4,
+		endpoints: [{addresses: [10.5.0.2]}]}`) // an API server whose Node was deleted
 	hasCommand := map[string]bool{
+		"10.5.0.2":        false,
 		"store-1.example": false, "osd-store-1": false, "rack-1": false, "10.5.0.1:6789": false,
 		"store-10": true, "10.5.0.10:6789": true, "store-1-old": true,
 	}
