@@ -98,11 +98,17 @@ func NodeToExplain(result *scan.Result) string {
 	return ""
 }
 
-// LockToReview returns the first node with a stale item that RemoveAll leaves out, or "".
+// LockToReview returns the first node with a stale item that RemoveAll leaves out, or "". It falls back to an unverified name
+// in such a target, because a sweep can remove the other evidence that the name was a Node.
 func (a *Adviser) LockToReview(result *scan.Result) string {
 	for _, node := range result.Nodes {
 		if slices.ContainsFunc(node.Items, func(item scan.Item) bool { return item.Class == v1alpha1.Stale && !a.isSwept(item) }) {
 			return node.Name
+		}
+	}
+	for _, guess := range result.PossiblyStale {
+		if i := slices.IndexFunc(guess.Names, isNodeName); i >= 0 && guess.Target != "" && a.Target(guess.Target).SweptOnlyByName {
+			return guess.Names[i]
 		}
 	}
 	return ""

@@ -138,7 +138,7 @@ func (c *cluster) explainKeptLocks(reports []status.TargetReport) (hints []print
 		if len(holders) > 1 {
 			who += " and " + printer.Count(len(holders)-1, "more node")
 		}
-		c.addWarning(fmt.Errorf("%s is kept for %s; its grace period is %s, so a sweep skips it unless you name it", target.Name, who, target.GracePeriod))
+		c.addWarning(fmt.Errorf("%s is kept for %s unless you pass that target to sweep, because its grace period is %s", target.Name, who, target.GracePeriod))
 		hints = append(hints, c.newHint(reviewLock, "why", holders[0]))
 	}
 	return hints

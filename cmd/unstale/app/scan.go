@@ -104,7 +104,7 @@ func (c *cluster) scanHints(result *scan.Result, wide bool) (hints []printer.Hin
 	if lock != "" {
 		hints = append(hints, c.newHint(reviewLock, "why", lock))
 	}
-	if name := advice.GuessToReview(result); name != "" && name != explained {
+	if name := advice.GuessToReview(result); name != "" && name != explained && name != lock {
 		hints = append(hints, c.newHint("Review a guess", "why", name))
 	}
 	if len(hints) == 0 { // why finds a name in fields that discovery does not look at

@@ -519,21 +519,24 @@ func TestCommandsAgreeAboutALock(t *testing.T) {
 	run := func(args ...string) result {
 		return runCLI(t, append(args, "--kubeconfig", f.kubeconfig)...).expect(t, exitOK)
 	}
-	expectReview := func() {
+	expectReview := func(holder string) {
 		for _, args := range commands {
 			r := run(args...)
 			_, hint, _ := strings.Cut(r.stdout, "Review a kept lock:")
-			if !strings.HasPrefix(strings.TrimSpace(hint), "unstale why gone-b ") || strings.Contains(r.stdout, "never seen") {
+			if !strings.HasPrefix(strings.TrimSpace(hint), "unstale why "+holder+" ") || strings.Contains(r.stdout, "never seen") {
 				t.Errorf("%q prints:\n%s", args, r.stdout)
 			}
 		}
-		run("why", "gone-b").expect(t, exitOK, "Kept, unless you name kured-lock", "unstale sweep kured --node=gone-b")
+		run("why", holder).expect(t, exitOK, "unstale sweep kured --node="+holder)
 	}
+	f.server.Apply(t, "default", kuredYAML("kured", "default", "gone-z")) // nothing else shows that this was a Node
+	expectReview("gone-z")
 	f.server.Apply(t, "default", kuredYAML("kured", "default", "gone-b"))
-	expectReview()
+	expectReview("gone-b")
+	run("why", "gone-b").expect(t, exitOK, "Kept, unless you name kured-lock")
 	f.createReport()
 	f.setDeletedNodes(time.Minute, "gone-b")
-	expectReview()
+	expectReview("gone-b")
 	run("plan", "kured").expectAbsent(t, "kept lock")
 
 	f.server.Apply(t, "default", kuredYAML("kured", "default", f.nodes[0]))
