@@ -676,7 +676,7 @@ func TestKernelUnwritableStateDir(t *testing.T) {
 }
 
 // TestKernelEnforceModeIsReported enforces only one kernel table. The agent's view and the SweepReport must show the mode
-// of each table, and the report as a whole must have the mode Enforce.
+// of each Linux table, and the report as a whole must have the mode Enforce.
 func TestKernelEnforceModeIsReported(t *testing.T) {
 	f := newKernelFixture(t)
 	f.options = f.kernelConfig(nodeTable.name, nodeTable)
@@ -686,7 +686,7 @@ func TestKernelEnforceModeIsReported(t *testing.T) {
 	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool { return s.Mode == v1alpha1.Enforce })
 	framework.Equal(t, f.getReport().KernelTables, map[string]v1alpha1.Mode{
 		nodeTable.name: v1alpha1.Enforce,
-		"conntrack":    v1alpha1.Report, "service-backends": v1alpha1.Report, "hns": v1alpha1.Report, "hns-sets": v1alpha1.Report,
+		"conntrack":    v1alpha1.Report, "service-backends": v1alpha1.Report,
 	})
 	for _, target := range f.agent.targets() {
 		if (target.Mode == v1alpha1.Enforce) != (target.Target == nodeTable.name) {

@@ -304,7 +304,7 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 		if !in.state.Minority || in.now.Sub(r.lastInMajority) > takeOverTimeout {
 			dropFormerOwners(s, in)
 		}
-		setModes(s, in, r.kernelTables(in))
+		setModes(s, in, in.kernelTables(r.opts.Cluster.Members()))
 		if heartbeatAge(s, in.now) >= v1alpha1.HeartbeatInterval || s.Reporter != r.opts.Node {
 			s.LastHeartbeatTime = metav1.NewTime(in.now)
 			s.Reporter = r.opts.Node

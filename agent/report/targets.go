@@ -77,13 +77,12 @@ func dropFormerOwners(s *v1alpha1.SweepReportStatus, in *syncInput) {
 }
 
 // kernelTables returns the configured tables of the operating systems on which agents run.
-func (r *Reporter) kernelTables(in *syncInput) (tables []string) {
-	members := r.opts.Cluster.Members()
+func (s *Settings) kernelTables(members []*gossip.Member) (tables []string) {
 	if slices.ContainsFunc(members, func(m *gossip.Member) bool { return !m.Windows }) {
-		tables = append(tables, in.LinuxTables...)
+		tables = append(tables, s.LinuxTables...)
 	}
 	if slices.ContainsFunc(members, func(m *gossip.Member) bool { return m.Windows }) {
-		tables = append(tables, in.WindowsTables...)
+		tables = append(tables, s.WindowsTables...)
 	}
 	return tables
 }

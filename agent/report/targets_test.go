@@ -8,6 +8,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
 )
@@ -162,4 +163,12 @@ func TestModeFollowsTargets(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestKernelTablesFollowTheMembers(t *testing.T) {
+	settings := Settings{LinuxTables: []string{"conntrack"}, WindowsTables: []string{"hns"}}
+	linux, windows := &gossip.Member{}, &gossip.Member{Metadata: gossip.Metadata{Windows: true}}
+	framework.Equal(t, settings.kernelTables([]*gossip.Member{linux}), []string{"conntrack"})
+	framework.Equal(t, settings.kernelTables([]*gossip.Member{windows}), []string{"hns"})
+	framework.Equal(t, settings.kernelTables([]*gossip.Member{linux, windows}), []string{"conntrack", "hns"})
 }
