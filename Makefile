@@ -157,14 +157,17 @@ test-dockerfile: ## Build the Dockerfile with buildah and run the image's binary
 
 # Skipped tests need Unix sockets, permissions or renames, or features that Wine lacks (error texts, a name for localhost,
 # thousands of connections per second). wineserver starts first: go test would otherwise wait for it as a child process.
+# Debian's Wine has no preloader, so a process cannot start if its randomly placed heap covers an address that Windows fixes.
+# setarch -R turns the randomization off, except in containers that forbid it.
 test-windows: controlplane ## Run the Windows tests under Wine
 	@test/tools/preflight.sh wine
 	@set -e; export WINEPREFIX="$$(test/integration/windows/build.sh)" WINEDEBUG=-all; overlay="-overlay=$$WINEPREFIX/overlay.json"; \
+	fixed=; if setarch -R true 2>/dev/null; then fixed="setarch -R"; fi; \
 	trap 'wineserver --kill || true' EXIT; wineserver --persistent || true; wine cmd /c exit >/dev/null 2>&1 </dev/null; \
 	GOOS=windows go build $$overlay -ldflags "$(LDFLAGS)" -o bin/unstale.exe ./cmd/unstale; \
-	GOOS=windows go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestResolveNewPeers|TestStreamFlood' $(ARGS) ./dataplane/hns ./dataplane/npm ./dataplane/scrub ./gossip/...; \
-	GOOS=windows go test $$overlay -exec wine -run '^Test(Load|Reload|ValidationAccepts|Kernel(Targets|Tables|Defaults))' $(ARGS) ./agent ./agent/config; \
-	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" $(CONTROLPLANE) go test -count=1 -tags=wine $(ARGS) ./test/integration/windows
+	GOOS=windows $$fixed go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestResolveNewPeers|TestStreamFlood' $(ARGS) ./dataplane/hns ./dataplane/npm ./dataplane/scrub ./gossip/...; \
+	GOOS=windows $$fixed go test $$overlay -exec wine -run '^Test(Load|Reload|ValidationAccepts|Kernel(Targets|Tables|Defaults))' $(ARGS) ./agent ./agent/config; \
+	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" $(CONTROLPLANE) $$fixed go test -count=1 -tags=wine $(ARGS) ./test/integration/windows
 
 test-release: ## Build the release twice for another owner, compare the builds, and install the plugin
 	@test/tools/preflight.sh go
