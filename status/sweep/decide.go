@@ -16,16 +16,8 @@ import (
 	"github.com/unstale/unstale/status/liveness"
 )
 
-const (
-	// HoldDuration is how long removals wait if a resource exceeds maxStale. It gives an operator time to notice that
-	// Nodes were deleted by mistake.
-	HoldDuration = time.Hour
-	// minHeld is the smallest number of stale items or deleted Nodes that can exceed maxStale, so that deleting a few
-	// nodes of a small cluster causes no delay.
-	minHeld = 5
-	// maxGracePeriod caps the backoff for an item that is recreated after each removal.
-	maxGracePeriod = 24 * time.Hour
-)
+// maxGracePeriod caps the backoff for an item that is recreated after each removal.
+const maxGracePeriod = 24 * time.Hour
 
 var (
 	neverSeen      = verdict.Keep.Because(verdict.UnknownName, "no Node has the name, but the target is not trusted to hold only node names")
@@ -121,11 +113,6 @@ func unconfirmed(err error) verdict.Decision {
 
 // batchFull is the decision for a stale item that is left to a later reconcile.
 var batchFull = verdict.Wait.Because(verdict.BatchFull, "deferred to a later batch")
-
-// exceedsMaxStale reports whether at least minHeld items or Nodes are gone, and more than target.MaxStale percent.
-func exceedsMaxStale(target *status.Target, gone, live int) bool {
-	return gone >= minHeld && gone*100 > target.MaxStale*(gone+live)
-}
 
 // gracePeriodAfter returns the grace period of an item that was removed and recreated the given number of times. Each
 // removal doubles the base period, up to maxGracePeriod, to avoid fighting the component that writes the item.

@@ -1,7 +1,6 @@
 package sweep
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -52,73 +51,6 @@ func (r *run) updateCandidates(stale []*item) {
 	}
 
 	r.state.candidates = current
-}
-
-// applyHold delays the removal of the stale items if their share, or the drop in the number of Nodes within
-// HoldDuration, exceeds maxStale. A hold ends HoldDuration after the Node was deleted or, if that time is unknown, after
-// the item was first found stale. A started hold continues even if the share drops, or the key gets another owner.
-//
-// It returns the cause if any item is held beyond its grace period, and otherwise "".
-func (r *run) applyHold(stale []*item) string {
-	if len(stale) == 0 || r.target.MaxStale >= unlimitedMaxStale {
-		return ""
-	}
-	now := r.now()
-	cause := r.maxStaleExcess()
-	exceeded := cause != ""
-	// The items of a mass deletion can become stale only after replacements have joined, for example once their agents stop.
-	lastDrop := r.tracker.LastDrop(now.Add(-HoldDuration), func(drop, left int) bool { return exceedsMaxStale(&r.target, drop, left) })
-
-	held := false
-	for _, it := range stale {
-		c := it.candidate
-		// Held does not say for which resource the hold started, so it counts only if the key had another owner then.
-		inherited := it.observation.Held && (it.observation.Skewed || !it.observation.DeletionTime.After(r.state.ownedSince))
-		wasInDrop := !it.observation.DeletionTime.IsZero() && !it.observation.DeletionTime.After(lastDrop)
-		isHeldAlready := inherited || now.Before(c.holdEnd)
-		if exceeded || wasInDrop || isHeldAlready {
-			start := it.observation.DeletionTime
-			if start.IsZero() {
-				start = c.found
-			}
-			c.holdEnd = start.Add(HoldDuration)
-		}
-		held = held || c.holdEnd.After(latest(now, c.graceEnd()))
-	}
-	if !held {
-		return ""
-	}
-	return cmp.Or(cause, fmt.Sprintf("a deletion of Nodes within the last hour exceeded maxStale: %d%%", r.target.MaxStale))
-}
-
-// maxStaleExcess describes the share that exceeds maxStale now, or returns "" if none does.
-func (r *run) maxStaleExcess() string {
-	staleItems, liveItems := r.snapshot.stale, r.snapshot.live
-	lostNodes, liveNodes := r.tracker.CountNodes(r.now().Add(-HoldDuration))
-	var share string
-	switch {
-	case exceedsMaxStale(&r.target, staleItems, liveItems):
-		share = fmt.Sprintf("%d of %d %s are stale", staleItems, staleItems+liveItems, r.target.Kind())
-		if len(r.target.Nodes) > 0 {
-			share = fmt.Sprintf("%d of all %d %s have no Node", staleItems, staleItems+liveItems, r.target.Kind())
-		}
-	case exceedsMaxStale(&r.target, lostNodes, liveNodes):
-		share = fmt.Sprintf("%d of %d Nodes were deleted within an hour", lostNodes, lostNodes+liveNodes)
-	default:
-		return ""
-	}
-	return fmt.Sprintf("%s, which exceeds maxStale: %d%%", share, r.target.MaxStale)
-}
-
-// wouldHold returns what applyHold would return for items that were found just now. It starts no grace period and no hold.
-func (r *run) wouldHold(stale []*item) string {
-	now := r.now()
-	trial := make([]*item, len(stale))
-	for i, it := range stale {
-		c := &candidate{found: now, start: now, gracePeriod: r.target.GracePeriod}
-		trial[i] = &item{observation: it.observation, candidate: c}
-	}
-	return r.applyHold(trial)
 }
 
 func latest(a, b time.Time) time.Time {

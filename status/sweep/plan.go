@@ -1,7 +1,6 @@
 package sweep
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -88,15 +87,6 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 	p.OverLimit = append(p.OverLimit, overLimit...)
 	p.targets = append(p.targets, plannedTarget{Target: r.target, items: approved})
 	return nil
-}
-
-// overLimit returns why the stale items need a review, or "". An excess counts however old the deletions seem, because the
-// agents that recorded them may have stopped since.
-func (r *run) overLimit(stale []*item) string {
-	if len(stale) == 0 {
-		return ""
-	}
-	return cmp.Or(r.maxStaleExcess(), r.wouldHold(stale))
 }
 
 func (r *run) ref() kube.Ref {

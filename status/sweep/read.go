@@ -48,19 +48,6 @@ type snapshot struct {
 	live, stale int
 }
 
-// countForMaxStale adds an item to the counts that maxStale compares.
-func (s *snapshot) countForMaxStale(it *item, target *status.Target) {
-	switch {
-	case it.observation.Exists():
-		s.live++
-	case it.class == v1alpha1.Stale || it.decision.Reason == verdict.Unconfirmed:
-		// The cache may recover during the read and allow removals, so an unconfirmed item counts as stale.
-		s.stale++
-	case (it.decision == neverSeen || it.decision == maybeShortened) && len(target.Nodes) > 0:
-		s.stale++ // otherwise, naming the nodes one at a time would never exceed maxStale
-	}
-}
-
 // budget limits the items that one read holds in memory.
 type budget struct {
 	stale, maxStale int

@@ -19,13 +19,9 @@ import (
 	"github.com/unstale/unstale/status/liveness"
 )
 
-const (
-	// DefaultBatchSize is the default and the effective maximum of ExecuteOptions.BatchSize. The cost of a patch depends
-	// mostly on the size of the resource, so large batches are faster.
-	DefaultBatchSize = liveness.MaxConfirmNames
-	// unlimitedMaxStale is the value of MaxStale, in percent, that can never be exceeded.
-	unlimitedMaxStale = 100
-)
+// DefaultBatchSize is the default and the effective maximum of ExecuteOptions.BatchSize. The cost of a patch depends
+// mostly on the size of the resource, so large batches are faster.
+const DefaultBatchSize = liveness.MaxConfirmNames
 
 // unavailableBackoff allows three retries within 3.5s, which outlasts the first backoff of a client-go Reflector.
 var unavailableBackoff = wait.Backoff{Duration: 500 * time.Millisecond, Factor: 2, Steps: 3}
