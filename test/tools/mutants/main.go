@@ -128,7 +128,7 @@ func (m *mutant) findTest() error {
 			return err
 		}
 	}
-	return fmt.Errorf("%s has no %s; update test/tools/mutants/mutants.go", m.pkg, name)
+	return fmt.Errorf("%s has no %s; update the mutant in test/tools/mutants", m.pkg, name)
 }
 
 // apply returns the mutated content of the file.
@@ -138,7 +138,7 @@ func (m *mutant) apply() (string, error) {
 		return "", err
 	}
 	if n := strings.Count(string(source), m.original); n != 1 {
-		return "", fmt.Errorf("%s contains %q %d times, want once; update test/tools/mutants/mutants.go", m.file, m.original, n)
+		return "", fmt.Errorf("%s contains %q %d times, want once; update the mutant in test/tools/mutants", m.file, m.original, n)
 	}
 	return strings.Replace(string(source), m.original, m.replacement, 1), nil
 }
