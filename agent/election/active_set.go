@@ -1,15 +1,3 @@
-// Package election assigns an owner to each shared resource, without a Lease and without messages.
-//
-// It uses two rounds of rendezvous hashing over the gossip members. The first selects the active set: the few agents
-// that sweep targets. The second selects an active agent for each resource. Agents with different views
-// may elect two owners for a while, which the preconditions on every write make harmless.
-//
-//	eligible = verified && healthy && old enough && sees at least half of the expected agents
-//	expected = the Service's endpoints, or the configured peers
-//	owner(r) = rank(top five of eligible, r)
-//
-// The age requirement is waived if no agent is old enough. While fewer than five are, the top five of any age also watch
-// Nodes, so that no deletion is missed when the last old agent stops.
 package election
 
 import (

@@ -34,8 +34,8 @@ type Options struct {
 	VerifyMembers bool
 	// HealthCheck returns an error if this agent cannot do an owner's work.
 	HealthCheck func(context.Context) error
-	// SettleTime is how long this agent must be in the active set, or be the pruner, before it starts working. It keeps
-	// transient membership changes from opening watches. A standby does not wait. Defaults to 3s.
+	// SettleTime is how long this agent must be in the active set, or be the pruner, before it starts working.
+	// Defaults to 3s.
 	SettleTime time.Duration
 	Logger     *zap.Logger
 }
@@ -69,7 +69,7 @@ func New(opts Options) *Elector {
 }
 
 // minAge returns how long an agent must have been running to be eligible. When an owner restarts, its successor needs that
-// time to notice, to settle, and to finish a grace period. The period would otherwise start again just before its end.
+// time to notice, to settle, and to finish a grace period.
 func (e *Elector) minAge() time.Duration { return e.opts.GracePeriod() * 3 / 2 }
 
 // State returns the current state.

@@ -17,23 +17,20 @@ import (
 	"github.com/unstale/unstale/gossip"
 )
 
+// The package comment says what each of these waits prevents.
 const (
-	// retryInterval is the minimum time between two checks, and the initial backoff of an ineligible agent.
-	retryInterval = 2 * time.Second
-	// An owner repeats its checks twice per grace period, within these bounds.
+	retryInterval    = 2 * time.Second
 	maxCheckInterval = time.Minute
 	minCheckInterval = maxCheckInterval / 6
-	// unreachableAfter is how long an expected agent must be missing before that is reported. The endpoint of a failed
-	// node keeps serving for node-monitor-grace-period (50s), and the roster can be maxCheckInterval old.
+	startupSpread    = 30 * time.Second
+	// The endpoint of a failed node keeps serving for node-monitor-grace-period (50s), and the roster can be
+	// maxCheckInterval old.
 	unreachableAfter = 2 * maxCheckInterval
-	// startupSpread is how long after the first agent of an installation the others may appear in the Service.
-	startupSpread = 30 * time.Second
 )
 
 var errMinority = errors.New("this agent is in a minority")
 
-// slowInterval returns the longest time between the checks of an agent that owns nothing. The interval grows with the
-// cluster, so that all such agents together perform about one check per second.
+// slowInterval returns the longest time between the checks of an agent that owns nothing.
 func slowInterval(agents int) time.Duration {
 	return max(maxCheckInterval/2, time.Duration(agents)*time.Second)
 }
@@ -168,13 +165,11 @@ func (c *checker) checkEligibility(ctx context.Context) {
 
 	c.failures++
 	if c.err == nil {
-		// A change of owner is costly: the new owner restarts grace periods and lists all Nodes. An eligible agent
-		// therefore tolerates a single failure, and any number of 429s. It never tolerates being in a minority.
+		// An eligible agent tolerates a single failure and any number of 429s, but never being in a minority.
 		if !census.inMinority && (c.failures == 1 || apierrors.IsTooManyRequests(err)) {
 			return
 		}
 		c.opts.Logger.Warn("agent is ineligible and owns no resources", zap.Error(err))
-		// Only a long time without failures resets the backoff, which dampens a flapping connection.
 		if c.lastCheck.Sub(c.lastFailure) >= c.backoff+3*maxCheckInterval {
 			c.backoff = 0
 		}

@@ -34,6 +34,7 @@ const (
 
 // Table is the part of conntrack.Table that a Collector uses.
 type Table interface {
+	// ReadDNAT visits the connections that DNAT sent to an IP in filter. It must skip TCP connections that are not established.
 	ReadDNAT(ctx context.Context, filter *dataplane.IPFilter, visit func(e dataplane.Entry, protocol uint8, port uint16)) error
 	Remove(context.Context, []dataplane.Entry) []dataplane.Outcome
 }

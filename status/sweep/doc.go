@@ -14,4 +14,12 @@
 //   - A consistent list of Nodes agrees, which started after the period did, and ended within the last minute.
 //   - A GET of the Node returned NotFound, and started at most 6s before the write completes.
 //   - Its undo record has been written, and the preconditions of the write hold.
+//
+// There are three ways in, which all read and classify items with read.go and decide.go:
+//
+//   - An agent calls [Reconciler.Reconcile], which waits (grace_period.go and hold.go) and then removes (batch.go).
+//   - The scan calls [Reconciler.Inspect], which only reports (inspect.go).
+//   - The sweep command builds a [Plan] for a user to approve, and executes it with a Reconciler (plan*.go).
+//
+// [ClearNodes] is apart from these: it removes the entries of agents that are shutting down, by a rule of its own (clear.go).
 package sweep
