@@ -207,7 +207,7 @@ func (a *Agent) start(ctx context.Context, stages *shutdownStages) error {
 		return err
 	}
 	// Advertise the first configuration before joining. applyConfig then has no metadata change to broadcast.
-	a.cluster.SetConfig(cfg.Hash(), 1, false, cfg.Paused)
+	a.cluster.SetConfig(gossip.ConfigState{Hash: cfg.Hash(), Generation: 1, Paused: cfg.Paused})
 	a.cluster.SetKernelState(cfg.initialKernelState())
 	a.events = telemetry.StartEvents(stages.base.ctx, a.client, a.opts.Node, a.log.Named("events"))
 	a.buildComponents(cfg.Gossip)

@@ -170,7 +170,12 @@ func (a *Agent) publishConfig() {
 
 	cfg := a.config.Load()
 	a.metrics.SetConfigError(err)
-	a.cluster.SetConfig(cfg.Hash(), uint32(cfg.generation), err != nil, cfg.Paused)
+	a.cluster.SetConfig(gossip.ConfigState{
+		Hash:       cfg.Hash(),
+		Generation: uint32(cfg.generation),
+		Rejected:   err != nil,
+		Paused:     cfg.Paused,
+	})
 }
 
 // reloader polls the configuration file. A file that is invalid or unreadable pauses the agent, because the edit may have

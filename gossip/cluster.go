@@ -300,13 +300,9 @@ func (c *Cluster) SetEligible(eligible bool) {
 	c.updateMetadata(func(m *Metadata) { m.Eligible = eligible })
 }
 
-// SetConfig advertises the configuration that this member runs; see Metadata.
-func (c *Cluster) SetConfig(hash [6]byte, generation uint32, rejected, paused bool) {
-	c.updateMetadata(func(m *Metadata) {
-		m.ConfigHash = hash
-		m.ConfigGeneration = generation
-		m.ConfigRejected, m.ConfigPaused = rejected, paused
-	})
+// SetConfig advertises the configuration that this member runs.
+func (c *Cluster) SetConfig(state ConfigState) {
+	c.updateMetadata(func(m *Metadata) { m.Config = state })
 }
 
 // SetKernelState advertises the results of this member's kernel tables. The initial value is KernelOK.

@@ -28,13 +28,13 @@ func TestMembershipChanges(t *testing.T) {
 		}
 
 		// n2 changes its metadata.
-		const generation, rejected, paused = 2, true, true
+		config := ConfigState{Hash: [6]byte{1}, Generation: 2, Rejected: true, Paused: true}
 		n2.SetEligible(true)
-		n2.SetConfig([6]byte{1}, generation, rejected, paused)
+		n2.SetConfig(config)
 		for _, observer := range members {
 			eventually(t, func() (bool, string) {
 				got, ok := observer.Member("n2")
-				updated := got.Eligible && got.ConfigRejected && got.ConfigPaused && got.ConfigGeneration == generation
+				updated := got.Eligible && got.Config == config
 				return ok && updated, fmt.Sprintf("%s sees %+v", observer.config.Name, got)
 			})
 		}
@@ -316,7 +316,7 @@ func TestMetadataChangeDuringSlowLeave(t *testing.T) {
 		go a.Leave(time.Minute)
 		waitForMembers(t, "b", b)
 		time.Sleep(10 * time.Second) // a round of probes drops the member
-		a.SetConfig([6]byte{1}, 2, false, false)
+		a.SetConfig(ConfigState{Hash: [6]byte{1}, Generation: 2})
 		a.Close()
 	})
 }

@@ -51,19 +51,22 @@ type Member struct {
 type Metadata struct {
 	Role     Role
 	Eligible bool // whether the member is eligible to own keys
-	// ConfigHash is a prefix of the active configuration hash. ConfigGeneration counts the configurations that the process has
-	// applied. ConfigRejected is true if the last reload was rejected, and ConfigPaused if the active configuration is paused.
-	ConfigHash       [6]byte
-	ConfigGeneration uint32
-	ConfigRejected   bool
-	ConfigPaused     bool
-	Kernel           KernelState
-	Windows          bool // whether the member runs on Windows, which has other kernel tables
+	Config   ConfigState
+	Kernel   KernelState
+	Windows  bool // whether the member runs on Windows, which has other kernel tables
 	// KeySet is the member's Keys.Hash, or 0 if it has no key file.
 	KeySet uint32
 	// Incarnation identifies the process by its start time, in Unix nanoseconds on its own clock.
 	Incarnation uint64
 	Version     string // binary version, possibly truncated
+}
+
+// ConfigState describes the configuration that a member runs.
+type ConfigState struct {
+	Hash       [6]byte // a prefix of the hash of the active configuration
+	Generation uint32  // the number of configurations that the process has applied
+	Rejected   bool    // whether the last reload was rejected
+	Paused     bool    // whether the active configuration is paused
 }
 
 // MaxMetadataSize limits encoded metadata, in bytes. It is well below memberlist's limit of 512, because metadata is part
@@ -115,10 +118,10 @@ func (m Metadata) encode() []byte {
 	if m.Eligible {
 		flags |= flagEligible
 	}
-	if m.ConfigRejected {
+	if m.Config.Rejected {
 		flags |= flagConfigRejected
 	}
-	if m.ConfigPaused {
+	if m.Config.Paused {
 		flags |= flagConfigPaused
 	}
 	version := truncate(m.Version, maxVersionSize)
@@ -126,8 +129,8 @@ func (m Metadata) encode() []byte {
 	data := []byte{metadataMajor, metadataMinor, byte(m.Role), flags}
 	data = binary.BigEndian.AppendUint32(data, m.KeySet)
 	data = binary.BigEndian.AppendUint64(data, m.Incarnation)
-	data = append(data, m.ConfigHash[:]...)
-	data = binary.BigEndian.AppendUint32(data, m.ConfigGeneration)
+	data = append(data, m.Config.Hash[:]...)
+	data = binary.BigEndian.AppendUint32(data, m.Config.Generation)
 	data = append(data, byte(len(version)))
 	return append(data, version...)
 }
@@ -157,16 +160,18 @@ func decodeMetadata(data []byte) (Metadata, error) {
 	}
 	flags := data[offsetFlags]
 	return Metadata{
-		Role:             role,
-		Eligible:         flags&flagEligible != 0,
-		ConfigRejected:   flags&flagConfigRejected != 0,
-		ConfigPaused:     flags&flagConfigPaused != 0,
-		Kernel:           KernelState(flags & kernelStateMask >> kernelStateShift),
-		Windows:          flags&flagWindows != 0,
-		KeySet:           binary.BigEndian.Uint32(data[offsetKeySet:]),
-		Incarnation:      binary.BigEndian.Uint64(data[offsetIncarnation:]),
-		ConfigHash:       [6]byte(data[offsetConfigHash:]),
-		ConfigGeneration: binary.BigEndian.Uint32(data[offsetConfigGeneration:]),
-		Version:          string(afterHeader[:versionLength]),
+		Role:     role,
+		Eligible: flags&flagEligible != 0,
+		Config: ConfigState{
+			Hash:       [6]byte(data[offsetConfigHash:]),
+			Generation: binary.BigEndian.Uint32(data[offsetConfigGeneration:]),
+			Rejected:   flags&flagConfigRejected != 0,
+			Paused:     flags&flagConfigPaused != 0,
+		},
+		Kernel:      KernelState(flags & kernelStateMask >> kernelStateShift),
+		Windows:     flags&flagWindows != 0,
+		KeySet:      binary.BigEndian.Uint32(data[offsetKeySet:]),
+		Incarnation: binary.BigEndian.Uint64(data[offsetIncarnation:]),
+		Version:     string(afterHeader[:versionLength]),
 	}, nil
 }

@@ -24,17 +24,14 @@ func TestMetadata(t *testing.T) {
 		{
 			name: "all fields, with large values",
 			metadata: Metadata{
-				Role:             RolePruner,
-				Eligible:         true,
-				KeySet:           0xdeadbeef,
-				Incarnation:      math.MaxUint64,
-				Version:          "v1.2.3",
-				ConfigRejected:   true,
-				ConfigPaused:     true,
-				Kernel:           KernelFailing,
-				Windows:          true,
-				ConfigHash:       [6]byte{1, 2, 3, 4, 5, 6},
-				ConfigGeneration: math.MaxUint32,
+				Role:        RolePruner,
+				Eligible:    true,
+				KeySet:      0xdeadbeef,
+				Incarnation: math.MaxUint64,
+				Version:     "v1.2.3",
+				Kernel:      KernelFailing,
+				Windows:     true,
+				Config:      ConfigState{Hash: [6]byte{1, 2, 3, 4, 5, 6}, Generation: math.MaxUint32, Rejected: true, Paused: true},
 			},
 		},
 		{
@@ -104,14 +101,12 @@ func TestGoldenMetadata(t *testing.T) {
 
 	// Encoding the values of the input "this version" must yield that input again.
 	current := Metadata{
-		Role:             RoleAgent,
-		Eligible:         true,
-		ConfigRejected:   true,
-		KeySet:           0x01020304,
-		Incarnation:      0x1122334455667788,
-		ConfigHash:       [6]byte{0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff},
-		ConfigGeneration: 7,
-		Version:          "v1.2.3",
+		Role:        RoleAgent,
+		Eligible:    true,
+		KeySet:      0x01020304,
+		Incarnation: 0x1122334455667788,
+		Config:      ConfigState{Hash: [6]byte{0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff}, Generation: 7, Rejected: true},
+		Version:     "v1.2.3",
 	}
 	encoded := hex.EncodeToString(current.encode())
 	if !strings.Contains(text.String(), encoded+"\n") {

@@ -190,10 +190,10 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 		}
 		if hasKey || in.running.Has(m.Name) {
 			agents[m.Name] = v1alpha1.AgentStatus{
-				ConfigHash:  hex.EncodeToString(m.ConfigHash[:]),
-				Generation:  int64(m.ConfigGeneration),
-				Applied:     !m.ConfigRejected,
-				Paused:      m.ConfigPaused,
+				ConfigHash:  hex.EncodeToString(m.Config.Hash[:]),
+				Generation:  int64(m.Config.Generation),
+				Applied:     !m.Config.Rejected,
+				Paused:      m.Config.Paused,
 				KernelState: kernelState,
 			}
 		}
