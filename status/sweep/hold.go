@@ -10,6 +10,11 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
+// A hold delays removals when too much looks stale at once, because the cause may be a mistake, such as Nodes that were
+// deleted while their machines still run. It starts when a target's maxStale is exceeded, either by the share of stale items
+// under one key, or by the share of Nodes that the cluster has lost within HoldDuration. An agent then waits until
+// HoldDuration after each Node's deletion. A Plan does not wait: it lists the cause in OverLimit, for the user to review.
+
 const (
 	// HoldDuration is how long removals wait if a resource exceeds maxStale. It gives an operator time to notice that
 	// Nodes were deleted by mistake.
