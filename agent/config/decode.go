@@ -97,12 +97,7 @@ func locateErrors(value any, fldPath *field.Path, try func(any) error) field.Err
 	}
 
 	if _, ok := errors.AsType[kjson.FieldError](err); ok {
-		detail := "unknown field"
-		if strings.HasSuffix(strings.ToLower(fldPath.String()), "mode") {
-			detail += "; list what may be removed in the top-level field enforce, set paused: true to stop all removals, " +
-				"or set reportOnly: true on a target that must never be enforced"
-		}
-		return field.ErrorList{field.Forbidden(fldPath, detail)}
+		return field.ErrorList{field.Forbidden(fldPath, "unknown field")}
 	}
 	// A string that was rejected as a path, a pattern or the like needs the reason instead of the type.
 	if _, isString := value.(string); !isString || try("text") != nil {

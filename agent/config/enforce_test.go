@@ -75,10 +75,7 @@ func TestEnforcedTargets(t *testing.T) {
 
 // TestEnforceMistakes verifies that no mistake in what may be removed is ignored, and that each error says what to write.
 func TestEnforceMistakes(t *testing.T) {
-	const (
-		object = "resource: {version: v1, resource: things}, nodeName: {name: {}}"
-		mode   = "Forbidden: unknown field; list what may be removed in the top-level field enforce, set paused: true"
-	)
+	const object = "resource: {version: v1, resource: things}, nodeName: {name: {}}"
 	for body, want := range map[string]string{
 		"presets: [kured]\nenforce: [kured, kurd]":        `enforce[1]: Invalid value: "kurd": is neither an enabled preset nor a configured target; the valid names are *, kured, kured-lock`,
 		"enforce: [kured]":                                `enforce[0]: Invalid value: "kured": is neither`,
@@ -91,12 +88,6 @@ func TestEnforceMistakes(t *testing.T) {
 		"enforce: [pods]" + enforceTargets:                `enforce[0]: Invalid value: "pods": can only report`,
 
 		"presets: [nfd]\nobjects: [{name: nfd, " + object + "}]": `objects[0].name: Invalid value: "nfd": is the name of an enabled preset`,
-
-		"mode: Report": "mode: " + mode,
-		"objects: [{name: a, mode: Report, " + object + "}]": "objects[0].mode: " + mode,
-		"kernel: {mode: Report}":                             "kernel.mode: " + mode,
-		"kernel: {conntrack: {mode: Report}}":                "kernel.conntrack.mode: " + mode,
-		"kernel: {hns: {setPolicyMode: Report}}":             "kernel.hns.setPolicyMode: " + mode,
 	} {
 		assertSingleError(t, body, want)
 	}

@@ -153,12 +153,6 @@ func configSchema() schema {
 		delete(objectTarget["properties"].(schema), name)
 	}
 
-	// validation.yaml rejects these keys. Unlike a schema, it can say what to write instead.
-	for _, object := range []schema{cfg, entryTarget, objectTarget, cfg.property("kernel")} {
-		object["properties"].(schema)["mode"] = true
-	}
-	cfg.property("kernel").property("hns")["properties"].(schema)["setPolicyMode"] = true
-
 	// An object target for Nodes would allow every agent to delete them.
 	nodesResource := schema{"properties": schema{"group": schema{"const": ""}, "resource": schema{"const": "nodes"}}}
 	objectTarget.property("resource")["not"] = nodesResource

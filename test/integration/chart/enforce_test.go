@@ -233,18 +233,9 @@ func TestNotesWarnOfClearOnStop(t *testing.T) {
 // TestEnforceMistakes verifies that the templates reject each mistake in what may be removed, because the hook can be skipped.
 // The error must say what to write.
 func TestEnforceMistakes(t *testing.T) {
-	const (
-		oldKey = "list what may be removed in config.enforce, set config.paused=true to stop all removals, or set reportOnly: true"
-		rename = "target kured has the name of an enabled preset, so config.enforce could not tell them apart; rename it"
-	)
+	const rename = "target kured has the name of an enabled preset, so config.enforce could not tell them apart; rename it"
 	for fields, wantErr := range map[string]string{
-		"mode: Report":               oldKey,
-		"mode: Enforce, presets: []": oldKey,
-		"entries: [{name: a, mode: Report, " + entryFields + "}]":  oldKey,
-		"objects: [{name: a, mode: Report, " + objectFields + "}]": oldKey,
-		"kernel: {mode: Report}":                                   oldKey,
-		"kernel: {hns: {setPolicyMode: Report}}":                   oldKey,
-
+		"presets: [kured], pause: true":                  "pause", // a misspelled stop
 		"presets: [kured], enforce: [kured, kurd]":       `"kurd" in config.enforce is neither an enabled preset nor a configured target; the valid names are *, kured, kured-lock`,
 		"presets: [longhorn], enforce: [longhorn]":       `"longhorn" can only report, because of reportOnly: true; remove it from config.enforce`,
 		"presets: [longhorn], enforce: [longhorn-nodes]": `"longhorn-nodes" can only report`,

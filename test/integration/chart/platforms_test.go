@@ -175,8 +175,8 @@ func TestValidationInCI(t *testing.T) {
 	for values, wantErr := range map[string]string{
 		allFeaturesValues:            "",
 		deploymentValues:             "",
-		"config: {gracePeriod: 61m}": "gracePeriod",   // only the binary rejects this
-		"config: {mode: Report}":     "config.paused", // Helm rejects this, in the middle of a pipeline
+		"config: {gracePeriod: 61m}": "gracePeriod", // only the binary rejects this
+		"config: {pause: true}":      "pause",       // Helm rejects this, in the middle of a pipeline
 	} {
 		writeFile(t, filepath.Join(dir, "values.yaml"), values)
 		cmd := exec.Command("sh", "-c", blocks[i].Text)

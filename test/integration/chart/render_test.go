@@ -475,7 +475,7 @@ func TestInvalidValues(t *testing.T) {
 		},
 		{
 			name:    "unknown kind",
-			values:  "kind: CronJob",
+			values:  "kind: StatefulSet",
 			wantErr: "Deployment",
 		},
 		{

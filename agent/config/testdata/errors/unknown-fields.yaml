@@ -1,7 +1,6 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 gracePerod: 5m
-mode: Report
 swepInterval: 1s
 metadata: {name: unstale}
 maxRemovals: 5

@@ -5,12 +5,6 @@ schema and validate-job.yaml check the rest.
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- $config := $settings.config }}
 
-{{- range concat (list $config $config.kernel ($config.kernel).hns) $settings.entries $settings.objects | compact }}
-{{- if or (hasKey . "mode") (hasKey . "setPolicyMode") }}
-{{- fail "config has no setting mode or setPolicyMode; list what may be removed in config.enforce, set config.paused=true to stop all removals, or set reportOnly: true on a target that must never be enforced" }}
-{{- end }}
-{{- end }}
-
 {{- /* Detection runs on every upgrade, so "*" would enforce the preset of a new product without a review. */}}
 {{- if and $config.enforce (not (hasKey .Values.config "presets")) }}
 {{- fail (printf "config.enforce requires an explicit config.presets list, which may be empty; to select the presets detected in this cluster, pass %s; enforce a new preset only in a later upgrade, so that its admission policies precede its permissions" (include "unstale.presetsFlag" .)) }}
