@@ -109,6 +109,7 @@ linters:
           allow:
             - github.com/unstale/unstale/api
             - github.com/unstale/unstale/diagnosis
+            - github.com/unstale/unstale/internal/phrase
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
@@ -216,6 +217,7 @@ linters:
             - github.com/unstale/unstale/agent/noderecovery
             - github.com/unstale/unstale/api
             - github.com/unstale/unstale/diagnosis
+            - github.com/unstale/unstale/internal/phrase
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}

@@ -92,6 +92,19 @@ type History interface {
 	AddUnconfirmed(verdict.Reason, ...UndoRecord)
 }
 
+// AddToHistory adds the records of a request to history, which may be nil, unless requestErr shows that the request was
+// rejected. After an ambiguous error, the caller must first read the object again, and pass nil if the write turns out to
+// be applied.
+func AddToHistory(history History, requestErr error, reason verdict.Reason, records ...UndoRecord) {
+	switch {
+	case history == nil:
+	case requestErr == nil:
+		history.Add(reason, records...)
+	case kube.IsAmbiguous(requestErr):
+		history.AddUnconfirmed(reason, records...)
+	}
+}
+
 // UndoLog receives the undo record of each removal. All fields are optional.
 type UndoLog struct {
 	// ClusterUID is the result of kube.Client.ClusterUID. Records without it cannot be restored.
@@ -142,16 +155,4 @@ func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
 		return fmt.Errorf("save undo records: %w", err)
 	}
 	return nil
-}
-
-// Commit passes the records of a request to u.History, unless requestErr shows that the request was rejected. After an
-// ambiguous error, the caller must first read the object again, and pass nil if the write turns out to be applied.
-func (u UndoLog) Commit(requestErr error, reason verdict.Reason, records ...UndoRecord) {
-	switch {
-	case u.History == nil:
-	case requestErr == nil:
-		u.History.Add(reason, records...)
-	case kube.IsAmbiguous(requestErr):
-		u.History.AddUnconfirmed(reason, records...)
-	}
 }

@@ -45,13 +45,27 @@ func (c *Kernel) Targets(modes map[string]status.Mode, goos string) []scrub.Targ
 	return targets
 }
 
+// TableNames returns the names of the configured ipsets and BPF maps. c may be nil.
+func (c *Kernel) TableNames() (names []string) {
+	if c == nil {
+		return nil
+	}
+	for _, set := range c.IPSets {
+		names = append(names, set.Name)
+	}
+	for _, bpfMap := range c.BPFMaps {
+		names = append(names, bpfMap.Name)
+	}
+	return names
+}
+
 // TargetNames returns the names of all kernel targets that report on the given GOOS: those of Targets, and those of the
 // collectors that run beside the Scrubber. c may be nil or invalid.
 func (c *Kernel) TargetNames(goos string) []string {
 	if c == nil {
 		return nil
 	}
-	names := (&Config{Kernel: c}).TargetNames()
+	names := c.TableNames()
 	linux := goos != "windows"
 	if linux && c.Conntrack.Enabled {
 		names = append(names, conntrack.TargetName, backend.TargetName)

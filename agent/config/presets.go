@@ -52,6 +52,9 @@ type Preset struct {
 	Kernel *Kernel `json:"-"`
 }
 
+// TargetNames returns the names of the preset's entry and object targets. For its kernel tables, see Kernel.TableNames.
+func (p *Preset) TargetNames() []string { return namesOf(p.Entries, p.Objects) }
+
 // Presets returns all presets, sorted by name. The caller may modify the result.
 func Presets() []Preset {
 	var presets []Preset
@@ -123,7 +126,7 @@ func addPresets(cfg *Config) field.ErrorList {
 			allErrs = append(allErrs, field.NotSupported(fldPath, name, presetNames()))
 			continue
 		}
-		cfg.presetTargets[name] = (&Config{Entries: preset.Entries, Objects: preset.Objects, Kernel: preset.Kernel}).TargetNames()
+		cfg.presetTargets[name] = append(preset.TargetNames(), preset.Kernel.TableNames()...)
 
 		for _, targets := range [][]status.Target{preset.Entries, preset.Objects} {
 			for j := range targets {

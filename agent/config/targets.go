@@ -33,20 +33,16 @@ func (c *Config) StatusTargets() []status.Target {
 // TargetNames returns the names of all entry, object, ipset and BPF map targets, including the targets of presets. If
 // node recovery is configured, the result also has the name of the node recovery target.
 func (c *Config) TargetNames() []string {
-	var names []string
-	for _, target := range slices.Concat(c.Entries, c.Objects) {
-		names = append(names, target.Name)
-	}
-	if c.Kernel != nil {
-		for _, set := range c.Kernel.IPSets {
-			names = append(names, set.Name)
-		}
-		for _, bpfMap := range c.Kernel.BPFMaps {
-			names = append(names, bpfMap.Name)
-		}
-	}
+	names := append(namesOf(c.Entries, c.Objects), c.Kernel.TableNames()...)
 	if c.NodeRecovery != nil {
 		names = append(names, v1alpha1.RecoveryTarget)
+	}
+	return names
+}
+
+func namesOf(entries, objects []status.Target) (names []string) {
+	for _, target := range slices.Concat(entries, objects) {
+		names = append(names, target.Name)
 	}
 	return names
 }

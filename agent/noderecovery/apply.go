@@ -134,7 +134,7 @@ func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (re
 		zap.Any("labels", node.Labels), zap.Any("taints", node.Taints))
 
 	err := r.writeNode(ctx, node, d.Verdict)
-	status.UndoLog{History: r.History}.Commit(err, ActionReasons[d.Verdict], status.UndoRecord{
+	status.AddToHistory(r.History, err, ActionReasons[d.Verdict], status.UndoRecord{
 		TypeMeta: status.UndoRecordType,
 		Time:     r.Now().UTC(),
 		Target:   v1alpha1.RecoveryTarget,

@@ -56,7 +56,7 @@ var optOutMarkers = map[string]string{
 // optOutMarker returns the annotation or label that opts the Node out of recovery as `key: "value"`, or "" if there is
 // none.
 func (n *NodeView) optOutMarker() string {
-	if n.Annotations[document.KeepAnnotation] == "true" {
+	if document.IsKept(n.Annotations) {
 		return document.KeepAnnotation + `: "true"`
 	}
 	for _, key := range slices.Sorted(maps.Keys(optOutMarkers)) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -100,12 +101,7 @@ func (r *run) describeNodes() {
 		}
 	}
 	for _, group := range slices.Backward(slices.Sorted(maps.Keys(groups))) { // taints first
-		names := groups[group]
-		text := strings.Join(names[:min(len(names), maxNames)], ", ")
-		if len(names) > maxNames {
-			text += fmt.Sprintf(" and %d more", len(names)-maxNames)
-		}
-		r.report.AddMessage(status.OK, text+": "+group)
+		r.report.AddMessage(status.OK, phrase.List(groups[group], maxNames)+": "+group)
 	}
 }
 

@@ -5,14 +5,17 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/internal/phrase"
 )
+
+// maxListedNames limits each list in the message of the Ready condition.
+const maxListedNames = 5
 
 // nodeProblems describes the keys of SweepReportStatus.NodesByState that are faults.
 var nodeProblems = []struct {
@@ -59,7 +62,7 @@ func overallState(
 		}
 	}
 	if len(targets) > 0 {
-		causes.AddMessage(cmp.Or(worst, v1alpha1.Pending), listNames(targets))
+		causes.AddMessage(cmp.Or(worst, v1alpha1.Pending), phrase.List(targets, maxListedNames))
 	}
 
 	// In a large cluster some node is always broken or starting, so up to a tenth of them do not affect Ready.
@@ -76,7 +79,7 @@ func overallState(
 			state = v1alpha1.Partial
 		}
 		if len(names) > 0 {
-			causes.AddMessage(state, problem.message+listNames(names))
+			causes.AddMessage(state, problem.message+phrase.List(names, maxListedNames))
 		}
 	}
 
@@ -87,7 +90,7 @@ func overallState(
 		causes.AddMessage(v1alpha1.Partial, "node recovery is paused until the annotation "+v1alpha1.PausedAnnotation+" is removed from the SweepReport")
 	}
 	if names := findUninstalled(s, in); len(names) > 0 {
-		causes.AddMessage(v1alpha1.Partial, "nothing is installed for these names in enforce, so correct or remove them: "+listNames(names))
+		causes.AddMessage(v1alpha1.Partial, "nothing is installed for these names in enforce, so correct or remove them: "+phrase.List(names, maxListedNames))
 	}
 
 	// Agents that are still starting only delay the first Ready. After that, they are part of churn.
@@ -137,12 +140,4 @@ func setReady(s *v1alpha1.SweepReportStatus, state v1alpha1.State, message strin
 		Reason:  string(state),
 		Message: fmt.Sprintf("%.*s", v1alpha1.MaxMessageLength, message),
 	})
-}
-
-func listNames(names []string) string {
-	const limit = 5
-	if len(names) <= limit {
-		return strings.Join(names, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 }

@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"fmt"
 	"net/http"
 	"strings"
@@ -14,7 +13,6 @@ import (
 	authenticationv1 "k8s.io/api/authentication/v1"
 	authorizationv1 "k8s.io/api/authorization/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/cache"
 
 	"github.com/unstale/unstale/internal/deadline"
@@ -154,7 +152,7 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 		TypeMeta: metav1.TypeMeta{APIVersion: "authentication.k8s.io/v1", Kind: "TokenReview"},
 		Spec:     authenticationv1.TokenReviewSpec{Token: token},
 	}
-	if err := a.createReview(ctx, tokenReviews, &tokenReview); err != nil {
+	if err := a.client.Review(ctx, tokenReviews, &tokenReview); err != nil {
 		return authResult{}, fmt.Errorf("create TokenReview: %w", kube.Explain(err, AccessRules()...))
 	}
 	if !tokenReview.Status.Authenticated {
@@ -176,7 +174,7 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 			NonResourceAttributes: &authorizationv1.NonResourceAttributes{Path: path, Verb: "get"},
 		},
 	}
-	if err := a.createReview(ctx, accessReviews, &accessReview); err != nil {
+	if err := a.client.Review(ctx, accessReviews, &accessReview); err != nil {
 		return authResult{}, fmt.Errorf("create SubjectAccessReview: %w", kube.Explain(err, AccessRules()...))
 	}
 	if !accessReview.Status.Allowed || accessReview.Status.Denied {
@@ -185,22 +183,6 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 		return authResult{code: http.StatusForbidden, message: message}, nil
 	}
 	return authResult{code: http.StatusOK}, nil
-}
-
-// createReview decodes the response into review, which must be a pointer.
-func (a *Authorizer) createReview(ctx context.Context, resource schema.GroupVersionResource, review any) error {
-	request, err := json.Marshal(review)
-	if err != nil {
-		return err
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
-	defer cancel()
-	response, err := a.client.CreateRaw(ctx, kube.Ref{Resource: resource}, request)
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(response, review)
 }
 
 // AccessRules returns the RBAC rules that an agent needs to authorize bearer tokens.

@@ -41,7 +41,7 @@ func chartPresets() map[string]chartPreset {
 	for _, source := range config.Presets() {
 		preset := chartPreset{Group: source.DetectionGroup, Entries: source.Entries, Objects: source.Objects}
 		if source.Kernel != nil {
-			preset.Tables = (&config.Config{Kernel: source.Kernel}).TargetNames()
+			preset.Tables = source.Kernel.TableNames()
 			preset.BPF = len(source.Kernel.BPFMaps) > 0
 		}
 		presets[source.Name] = preset

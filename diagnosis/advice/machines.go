@@ -4,6 +4,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/unstale/unstale/diagnosis/stuck"
+	"github.com/unstale/unstale/internal/phrase"
 )
 
 const (
@@ -31,7 +32,7 @@ func checkDrain(f *facts) *stuck.Step {
 	step := &stuck.Step{
 		Action: stuck.CheckFinalizer,
 		// Once the Node is drained, its controller may end the machine.
-		Instruction: nameOnlyCopies(f.OnlyCopies) + "The deletion of the Node may be waiting for what still runs on it: " + listFirst(f.Undrained) +
+		Instruction: nameOnlyCopies(f.OnlyCopies) + "The deletion of the Node may be waiting for what still runs on it: " + phrase.List(f.Undrained, maxListedNames) +
 			". Let that finish, or find out what keeps it from being evicted, such as a PodDisruptionBudget or the annotation karpenter.sh/do-not-disrupt.",
 		Expect: "If nothing protects a pod and it still stays, check the controller of the Node's finalizers, or drain the Node yourself. " +
 			"Other steps follow once these pods are gone.",

@@ -2,9 +2,7 @@ package advice
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/storage"
@@ -176,13 +174,8 @@ func first[T any](all []T, matches func(T) bool) *T {
 	return nil
 }
 
-func listFirst(names []string) string {
-	const maxListed = 10
-	if more := len(names) - maxListed; more > 0 {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxListed], ", "), more)
-	}
-	return strings.Join(names, ", ")
-}
+// maxListedNames limits each list in the instruction of a step.
+const maxListedNames = 10
 
 func isDetachable(a storage.Attachment) bool { return !a.Terminating && !a.Kept }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/storage"
 	"github.com/unstale/unstale/diagnosis/stuck"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status/document"
 )
 
@@ -170,7 +171,7 @@ func nameOnlyCopies(volumes []storage.LocalVolume) string {
 	if len(names) == 0 {
 		return ""
 	}
-	return "The data of " + listFirst(names) + " is only on this machine's disks, and would be lost with it. " +
+	return "The data of " + phrase.List(names, maxListedNames) + " is only on this machine's disks, and would be lost with it. " +
 		"Copy that data elsewhere first, unless it is not needed or the application can rebuild it. "
 }
 

@@ -168,7 +168,7 @@ func (m *mentionSearch) add(raw []byte) error {
 	if err := json.Unmarshal(raw, &obj.Object); err != nil {
 		return err
 	}
-	if obj.GetAnnotations()[document.KeepAnnotation] == "true" && !m.includeKept {
+	if document.IsKept(obj.GetAnnotations()) && !m.includeKept {
 		return nil
 	}
 

@@ -132,7 +132,7 @@ func (o *object) key() types.NamespacedName {
 	return types.NamespacedName{Namespace: o.Metadata.Namespace, Name: o.Metadata.Name}
 }
 
-func (o *object) isKept() bool { return o.Metadata.Annotations[document.KeepAnnotation] == "true" }
+func (o *object) isKept() bool { return document.IsKept(o.Metadata.Annotations) }
 
 func (o *object) isTerminating() bool {
 	return o.Metadata.DeletionTimestamp != nil && len(o.Metadata.Finalizers) > 0

@@ -227,7 +227,7 @@ func (c *cluster) newNode(in *corev1.Node, selected bool) *Node {
 	role := kube.ControlPlaneRole(in.Labels)
 	n := &Node{
 		Name:         in.Name,
-		Parked:       in.Annotations[document.KeepAnnotation] == "true",
+		Parked:       document.IsKept(in.Annotations),
 		ControlPlane: role != "",
 		Karpenter:    slices.Contains(in.Finalizers, KarpenterFinalizer),
 		selected:     selected,

@@ -18,6 +18,9 @@ import (
 // KeepAnnotation protects an object and all of its entries when set to "true".
 const KeepAnnotation = "unstale.dev/keep"
 
+// IsKept reports whether an object with these annotations is protected by KeepAnnotation.
+func IsKept(annotations map[string]string) bool { return annotations[KeepAnnotation] == "true" }
+
 // Resource is a snapshot of the identity and entries of a shared resource.
 type Resource struct {
 	types.NamespacedName

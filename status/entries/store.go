@@ -197,7 +197,7 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 	if kube.IsAmbiguous(patchErr) && s.isRemoved(ctx, resource, nodes) {
 		patchErr = nil // only the response was lost
 	}
-	s.undo.Commit(patchErr, batch.Reason, records...)
+	status.AddToHistory(s.undo.History, patchErr, batch.Reason, records...)
 	if patchErr != nil {
 		log.Info("patch failed", zap.Error(patchErr))
 		return nil, s.diagnoseFailure(ctx, resource, nodes, patchErr)

@@ -267,18 +267,24 @@ func (c *Client) IsAllowed(ctx context.Context, verb string, ref Ref) (bool, err
 			Verb: verb, Group: ref.Resource.Group, Resource: ref.Resource.Resource, Namespace: ref.Namespace, Name: ref.Name,
 		}},
 	}
+	err := c.Review(ctx, authorizationv1.SchemeGroupVersion.WithResource("selfsubjectaccessreviews"), &review)
+	return review.Status.Allowed, err
+}
+
+// Review creates a TokenReview or an access review, and decodes the answer into review, which must be a pointer. It makes
+// one attempt, and waits for at most CheckTimeout.
+func (c *Client) Review(ctx context.Context, resource schema.GroupVersionResource, review any) error {
 	request, err := json.Marshal(review)
 	if err != nil {
-		return false, err
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(CheckTimeout))
 	defer cancel()
-	response, err := c.CreateRaw(ctx, Ref{Resource: authorizationv1.SchemeGroupVersion.WithResource("selfsubjectaccessreviews")}, request)
+	response, err := c.CreateRaw(ctx, Ref{Resource: resource}, request)
 	if err != nil {
-		return false, err
+		return err
 	}
-	err = json.Unmarshal(response, &review)
-	return review.Status.Allowed, err
+	return json.Unmarshal(response, review)
 }
 
 // Patch sends a patch exactly once. subresource may be empty. The API server abandons the write at the deadline of ctx.

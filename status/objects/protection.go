@@ -27,7 +27,7 @@ func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.D
 		message := fmt.Sprintf("the object has been terminating since %s; finalizers: %s", since, cmp.Or(finalizers, "none"))
 		return verdict.Keep.Because(verdict.DeletionInProgress, message)
 	}
-	if obj.Annotations[document.KeepAnnotation] == "true" {
+	if document.IsKept(obj.Annotations) {
 		return verdict.Keep.Because(verdict.KeptByAnnotation, "the object has the annotation "+document.KeepAnnotation)
 	}
 	if finalizers != "" {

@@ -176,7 +176,7 @@ func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Ite
 			err = nil // only the response was lost
 		}
 	}
-	s.undo.Commit(err, batch.Reason, records...)
+	status.AddToHistory(s.undo.History, err, batch.Reason, records...)
 	if err != nil {
 		log.Info("delete failed", zap.Error(err))
 		if kube.IsAmbiguous(err) {

@@ -30,7 +30,7 @@ func planEntries(ctx context.Context, client *kube.Client, changes []*Change) {
 	raw, err := client.GetRaw(ctx, changes[0].Object.Ref())
 	diff := diffEntries(raw, err, changes)
 	for _, c := range changes {
-		c.kept = diff.metadata.Annotations[document.KeepAnnotation] == "true"
+		c.kept = document.IsKept(diff.metadata.Annotations)
 		switch {
 		case diff.errs[c] != nil:
 			c.fail(diff.errs[c])

@@ -46,7 +46,7 @@ func (o *targetOptions) connect(cmd *cobra.Command, args []string) (*cluster, er
 	if err != nil {
 		return nil, err
 	}
-	client, err := o.newClient(cmd)
+	client, err := o.apiClient(cmd)
 	if err != nil {
 		return nil, err
 	}

@@ -2,7 +2,6 @@ package app
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -44,7 +44,7 @@ func (o *globalOptions) readConfig(cmd *cobra.Command, source string) (*config.C
 	if !ok {
 		return nil, usageErrorf("invalid configuration %q: must be a file, or configmap:NAMESPACE/NAME", source)
 	}
-	client, err := o.newClient(cmd)
+	client, err := o.apiClient(cmd)
 	if err != nil {
 		return nil, err
 	}
@@ -117,9 +117,5 @@ func (u unknownTargets) String() string {
 	if flag == "" {
 		flag = "their configuration with --config"
 	}
-	names := u.names
-	if len(names) > 3 {
-		names = append(slices.Clone(names[:3]), "...")
-	}
-	return fmt.Sprintf("the agents have targets that this command does not know (%s); pass %s", strings.Join(names, ", "), flag)
+	return fmt.Sprintf("the agents have targets that this command does not know (%s); pass %s", phrase.List(u.names, 3), flag)
 }

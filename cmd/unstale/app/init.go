@@ -41,7 +41,7 @@ command changes nothing.`,
 }
 
 func runInit(cmd *cobra.Command, resourceName string, o *targetOptions, output printer.Format) error {
-	client, err := o.newClient(cmd)
+	client, err := o.apiClient(cmd)
 	if err != nil {
 		return err
 	}

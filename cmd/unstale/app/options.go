@@ -34,6 +34,7 @@ type globalOptions struct {
 	verbosity  int
 	// connectionFlags holds the flags that select the cluster, the user and the namespace.
 	connectionFlags *pflag.FlagSet
+	client          *kube.Client // set by the first call of apiClient
 }
 
 func (o *globalOptions) addFlags(root *cobra.Command) {
@@ -86,7 +87,11 @@ func (o *globalOptions) restConfig(errOut io.Writer) (*rest.Config, error) {
 	return cfg, nil
 }
 
-func (o *globalOptions) newClient(cmd *cobra.Command) (*kube.Client, error) {
+// apiClient returns the client that all parts of a command share, and logs in on the first call.
+func (o *globalOptions) apiClient(cmd *cobra.Command) (*kube.Client, error) {
+	if o.client != nil {
+		return o.client, nil
+	}
 	cfg, err := o.restConfig(cmd.ErrOrStderr())
 	if err != nil {
 		return nil, err
@@ -95,11 +100,10 @@ func (o *globalOptions) newClient(cmd *cobra.Command) (*kube.Client, error) {
 		return nil, fmt.Errorf("log in: %w", err)
 	}
 	cfg.RateLimiter = flowcontrol.NewTokenBucketRateLimiter(cliQPS, cliQPS)
-	client, err := kube.NewClient(cfg, o.userAgent())
-	if err != nil {
+	if o.client, err = kube.NewClient(cfg, o.userAgent()); err != nil {
 		return nil, usageErrorf("%w", err)
 	}
-	return client, nil
+	return o.client, nil
 }
 
 // logIn runs the kubeconfig's credential plugin, which may wait for a person, before any request starts its timeout.

@@ -23,12 +23,6 @@ func presetNames() (names []string) {
 	return names
 }
 
-// targetNames returns the names of a preset's targets, without its kernel tables.
-func targetNames(preset config.Preset) []string {
-	cfg := &config.Config{Entries: preset.Entries, Objects: preset.Objects}
-	return cfg.TargetNames()
-}
-
 // reportOnlyTargets returns the targets that the presets only report.
 func reportOnlyTargets() (targets []scan.ReportOnly) {
 	for _, preset := range builtinPresets() {
@@ -46,7 +40,7 @@ func findPreset(name string) (config.Preset, bool) {
 }
 
 func presetForTarget(target string) (config.Preset, bool) {
-	return firstPreset(func(p config.Preset) bool { return slices.Contains(targetNames(p), target) })
+	return firstPreset(func(p config.Preset) bool { return slices.Contains(p.TargetNames(), target) })
 }
 
 func firstPreset(match func(config.Preset) bool) (config.Preset, bool) {

@@ -47,7 +47,7 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
 		name = args[0]
 	}
-	client, err := o.newClient(cmd)
+	client, err := o.apiClient(cmd)
 	if err != nil {
 		return err
 	}
@@ -76,7 +76,7 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 	}
 	summary.Presets = map[string]string{}
 	for _, preset := range builtinPresets() {
-		for _, target := range targetNames(preset) {
+		for _, target := range preset.TargetNames() {
 			summary.Presets[target] = preset.Name
 		}
 	}

@@ -242,12 +242,12 @@ func (c *cluster) resolveArguments(args []string) (named []status.Target, err er
 func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]status.Target, error) {
 	preset, isPreset := findPreset(arg)
 	matches := slices.DeleteFunc(slices.Clone(configured), func(t status.Target) bool {
-		return t.Name != arg && !slices.Contains(targetNames(preset), t.Name)
+		return t.Name != arg && !slices.Contains(preset.TargetNames(), t.Name)
 	})
 	if len(matches) > 0 {
 		return matches, nil
 	}
-	if isPreset && len(targetNames(preset)) == 0 { // it has only kernel tables, which is not an error
+	if isPreset && len(preset.TargetNames()) == 0 { // it has only kernel tables, which is not an error
 		return nil, nil
 	}
 	if !isPreset {
@@ -299,7 +299,7 @@ func (c *cluster) isSweptOnlyByName(target *status.Target) bool {
 
 // argumentFor returns the argument that selects only this target: the name of its preset if that has no other.
 func argumentFor(target *status.Target) string {
-	if preset, _ := presetForTarget(target.Name); target.FromPreset && len(targetNames(preset)) == 1 {
+	if preset, _ := presetForTarget(target.Name); target.FromPreset && len(preset.TargetNames()) == 1 {
 		return preset.Name
 	}
 	return target.Name

@@ -101,7 +101,7 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 			return err
 		}
 	}
-	client, err := o.newClient(cmd)
+	client, err := o.apiClient(cmd)
 	if err != nil {
 		return err
 	}

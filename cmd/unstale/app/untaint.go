@@ -21,7 +21,7 @@ It requires permission to get, list and patch Nodes. The exit code is 1 if a
 Node could not be updated.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, err := o.newClient(cmd)
+			client, err := o.apiClient(cmd)
 			if err != nil {
 				return err
 			}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/diagnosis/advice"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 )
 
@@ -143,10 +144,5 @@ func Describe(t status.Tally) string {
 
 func joinNames(names []string) string {
 	const maxListedNames = 8
-	listed := names[:min(len(names), maxListedNames)]
-	list := strings.Join(listed, ", ")
-	if omitted := len(names) - len(listed); omitted > 0 {
-		list += fmt.Sprintf(" and %d more", omitted)
-	}
-	return list
+	return phrase.List(names, maxListedNames)
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/stuck"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 )
@@ -337,14 +338,10 @@ func (s *Scan) writeGuesses(out *Buffer) {
 	})
 	const maxListed = 3
 	var parts []string
-	for _, resource := range resources[:min(len(resources), maxListed)] {
+	for _, resource := range resources {
 		parts = append(parts, fmt.Sprintf("%s (%s)", resource, Count(len(names[resource]), "name")))
 	}
-	text := heading + " " + strings.Join(parts, ", ")
-	if len(resources) > maxListed {
-		text += fmt.Sprintf(" and %d more", len(resources)-maxListed)
-	}
-	out.fill("", text, out.Width)
+	out.fill("", heading+" "+phrase.List(parts, maxListed), out.Width)
 }
 
 // writeCoverage writes how many resources were read, and how many were not. With details, it names the latter.

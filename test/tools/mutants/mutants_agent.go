@@ -46,7 +46,7 @@ var agentMutants = []mutant{
 	{"history: the last save is retried", simulation, "TestLastSaveGetsTheRemainingTime",
 		"status/undo/history.go", "sleep.For(ctx, saveInterval/10) != nil", "true"},
 	{"history: an unknown result is no removal", sweep, "TestHistoryGetsPossibleRemovals",
-		"status/undo_record.go", "History.AddUnconfirmed(", "History.Add("},
+		"status/undo_record.go", "history.AddUnconfirmed(", "history.Add("},
 	{"history: a retry is not saved", simulation, "TestRetriesAreSavedOnce",
 		"status/undo/history.go", "h.unconfirmed.Add(id, nil)", ""},
 	{"history: a confirmed write ends its retries", simulation, "TestRetriesAreSavedOnce",
