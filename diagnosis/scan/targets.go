@@ -61,7 +61,7 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, summa
 	if err != nil {
 		return nil, err
 	}
-	report := reconciler.Plan(ctx)
+	report := reconciler.Inspect(ctx)
 	*summary = Target{Name: target.Name, Mode: report.Mode, State: report.State, Message: report.Message}
 	resource := report.Resource.String()
 	switch report.State {
@@ -134,7 +134,7 @@ func (s *search) evaluateWithNodeFlag(ctx context.Context, items []Item, deleted
 		if err != nil {
 			return err
 		}
-		report := reconciler.Plan(ctx)
+		report := reconciler.Inspect(ctx)
 		if report.State.Failed() {
 			s.recordRead(report.Resource.String(), errors.New(report.Message))
 		}

@@ -13,12 +13,12 @@ import (
 // maxFailedResources is the number of unavailable resources after which forEachKey skips the rest.
 const maxFailedResources = 5
 
-// Plan reports the items that would be removed if nothing changed for a grace period. It writes nothing and ignores maxStale.
+// Inspect reports the items that would be removed if nothing changed for a grace period. It writes nothing and ignores maxStale.
 // It decides from one list, unless the target has FixedKeys, whose resources a user may only be allowed to get.
-func (r *Reconciler) Plan(ctx context.Context) status.TargetReport {
+func (r *Reconciler) Inspect(ctx context.Context) status.TargetReport {
 	store, hasEntries := r.store.(*entries.Store)
 	if !hasEntries || r.target.FixedKeys() != nil {
-		return r.inspect(ctx, func(*run, []*item) {})
+		return r.inspectEachKey(ctx, func(*run, []*item) {})
 	}
 	merged := r.target.NewReport()
 	err := store.Each(ctx, func(key types.NamespacedName, listed *entries.Store) {
@@ -34,9 +34,9 @@ func (r *Reconciler) Plan(ctx context.Context) status.TargetReport {
 	return merged
 }
 
-// inspect reads and classifies the items of each key, and calls visit with the stale ones. It removes nothing, and
+// inspectEachKey reads and classifies the items of each key, and calls visit with the stale ones. It removes nothing, and
 // leaves the Reconciler's grace periods alone.
-func (r *Reconciler) inspect(ctx context.Context, visit func(*run, []*item)) status.TargetReport {
+func (r *Reconciler) inspectEachKey(ctx context.Context, visit func(*run, []*item)) status.TargetReport {
 	return r.forEachKey(ctx, func(key types.NamespacedName) status.TargetReport {
 		run := r.newRun(key, &keyState{})
 		stale, err := run.read(ctx)

@@ -74,7 +74,7 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 	}
 	attempt := func() status.TargetReport {
 		approved, size, overLimit = approvedItems{}, 0, nil
-		return r.inspect(ctx, addStaleItems)
+		return r.inspectEachKey(ctx, addStaleItems)
 	}
 
 	if n := len(p.Reports); n > 0 && p.Reports[n-1].State == status.Unavailable {

@@ -120,7 +120,7 @@ func (e *execution) startAllGracePeriods(ctx context.Context) {
 	}
 	retryUnavailable(ctx, func() status.TargetReport {
 		e.opts.BeforePass(ctx)
-		return e.inspect(ctx, startForKey)
+		return e.inspectEachKey(ctx, startForKey)
 	})
 }
 

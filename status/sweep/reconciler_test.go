@@ -78,7 +78,7 @@ func TestOnlyEnforceWrites(t *testing.T) {
 			f.expectState(result, status.OK, "not enforced")
 			f.expectFindings(result, wantRemove("gone", verdict.NodeNotFound))
 			expectEqual(f, "removed", result.Report.Removed(), 0)
-			expectEqual(f, "message of a plan", f.reconciler.Plan(f.Context()).Message, "")
+			expectEqual(f, "message of an inspection", f.reconciler.Inspect(f.Context()).Message, "")
 
 			must(ClearNodes(f.Context(), f.newClient(), f.target, ClearOptions{}, "gone"))
 			f.expectNoWrites()
@@ -105,7 +105,7 @@ func TestPlanWithoutWatchPermission(t *testing.T) {
 		tracker := liveness.NewTracker(client, f.clock)
 		tracker.Load(f.Context())
 		f.reconciler = must(NewReconciler(client, tracker, f.target, f.opts))
-		plan := Result{Report: f.reconciler.Plan(f.Context())}
+		plan := Result{Report: f.reconciler.Inspect(f.Context())}
 		f.expectState(plan, status.OK)
 		f.expectFindings(plan, wantRemove("gone", verdict.NodeNotFound))
 		f.expectRequests("WATCH nodes", 0)
