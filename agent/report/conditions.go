@@ -28,6 +28,25 @@ var nodeProblems = []struct {
 	{v1alpha1.ConfigurationRejected, "an invalid configuration file has paused the agents on: "},
 }
 
+// describeTarget says in words what is wrong with a target, because the name of the state already precedes the message.
+func describeTarget(name string, state v1alpha1.State) string {
+	switch state {
+	case v1alpha1.TooManyStale:
+		return "removals from " + name + " are on hold"
+	case v1alpha1.Forbidden:
+		return "a request for " + name + " was denied"
+	case v1alpha1.Invalid:
+		return name + " does not match its resource"
+	case v1alpha1.Unavailable:
+		return name + " is failing"
+	case v1alpha1.NotSwept:
+		return "no agent is sweeping some or all of " + name
+	case v1alpha1.Pending:
+		return name + " has not been swept completely yet"
+	}
+	return fmt.Sprintf("%s is %s", name, state)
+}
+
 // overallState decides the health of the agents, which everything else only displays. The state is OK only if every
 // configured job was recently seen to work, and the message explains any other state. isReporter is true if this agent
 // sends the report's heartbeat. previous and previousMessage are from before this update.
@@ -56,7 +75,7 @@ func overallState(
 		if t.State.Health() == v1alpha1.Healthy {
 			continue
 		}
-		targets = append(targets, fmt.Sprintf("%s is %s", t.Name, t.State))
+		targets = append(targets, describeTarget(t.Name, t.State))
 		if t.State.WorseThan(worst) {
 			worst = t.State
 		}

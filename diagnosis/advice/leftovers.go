@@ -164,7 +164,7 @@ func isLost(node *scan.Node) bool { return node.State.IsGone() && signOfLife(nod
 
 // signOfLife says why what mentions a node may be in use, or returns "".
 func signOfLife(node *scan.Node) string {
-	const leave = "Remove nothing by hand, because what has this name may be in use. "
+	const leave = "Remove nothing by hand, because the state under this name may be in use. "
 	switch {
 	case node.RenamedTo != "":
 		return leave + "The Node " + node.RenamedTo + " has a matching name or address, and its kubelet reports."
@@ -246,7 +246,7 @@ func (a *Adviser) forGuesses(guesses []scan.Guess, name string) (steps []Advice)
 		steps = append(steps, Advice{"Generate a target for " + strings.Join(resources, ", ") + ", and then review and confirm the removal:", commands})
 	}
 	if len(others) > 0 {
-		steps = append(steps, Advice{Text: "That removes only this name. Other names have no Node either: " + strings.Join(others, ", ") +
+		steps = append(steps, Advice{Text: "That sweep removes only this name. Other names have no Node either: " + strings.Join(others, ", ") +
 			". The comments in a generated file list them, and say when you can remove them all at once."})
 	}
 	return steps

@@ -20,7 +20,7 @@ func untaint(f *facts) *stuck.Step {
 		Action:      stuck.Untaint,
 		Instruction: "The Node is Ready, but Kubernetes never removes the out-of-service taint. If the machine is back for good, remove it:",
 		Args:        []string{"taint", "node", f.Name, corev1.TaintNodeOutOfService + "-"},
-		Expect:      "The taint then no longer keeps pods off the Node.",
+		Expect:      "Pods can then be scheduled onto the Node again.",
 	}
 }
 
@@ -77,8 +77,8 @@ func repairMachine(f *facts) *stuck.Step {
 func keepControlPlane(f *facts) *stuck.Step {
 	step := &stuck.Step{
 		Action: stuck.RepairMachine,
-		Instruction: rebooting(f) + "Leave the machine on, and repair its kubelet. The API server has answered although too few control plane Nodes are Ready, " +
-			"so the API server or etcd may still run on this machine.",
+		Instruction: rebooting(f) + "Leave the machine on, and repair its kubelet. Too few control plane Nodes are Ready, yet the API server answers, " +
+			"so the API server or etcd may still be running on this machine.",
 		Expect: "Stopping that machine, or removing it from the cluster, can take the whole control plane down.",
 	}
 	switch {
@@ -138,12 +138,12 @@ func repairKubelet(f *facts) *stuck.Step {
 	remedy := "Restart the kubelet and check its connection to the API server, or power the machine off."
 	outcome := "Once the machine is off, its agent is reported as missing within a few minutes, and other steps follow."
 	if f.gone {
-		remedy, outcome = registerOrStop, "Once its agent has stopped, that is reported within a few minutes, and other steps follow."
+		remedy, outcome = registerOrStop, "Other steps follow a few minutes after its agent has stopped."
 	}
 	step := &stuck.Step{
 		Action:      stuck.RepairMachine,
-		Instruction: "The machine is on, because its unstale agent is still running. So its pods may be running too. " + remedy,
-		Expect:      "Until then, free none of its pods or volumes: a second copy of a pod can corrupt data. " + outcome,
+		Instruction: "The machine is on, because its unstale agent is still running. Its pods may therefore be running too. " + remedy,
+		Expect:      "Until then, do not free its pods or volumes, because a second copy of a pod can corrupt data. " + outcome,
 	}
 	if f.Tainted {
 		step.Instruction += " If it stays on, remove the out-of-service taint now."
@@ -158,7 +158,7 @@ func checkNetwork(f *facts) *stuck.Step {
 	return &stuck.Step{
 		Action:      stuck.CheckNetwork,
 		Instruction: "Check the network, the power and the control plane: " + f.Outage + ".",
-		Expect: "If they are only cut off, their pods still run. A taint or a deletion would start second copies, " +
+		Expect: "If these machines are only cut off from the network, their pods are still running. A taint or a deletion would start second copies, " +
 			"which can corrupt their volumes. Once you know that this machine is off, give its Node the taint " + outOfService + ", and other steps follow." +
 			taintScope(f),
 		HelpURL: stuck.HelpURL + "#many-nodes-at-once",
@@ -173,10 +173,10 @@ func taint(f *facts) *stuck.Step {
 	}
 	step := &stuck.Step{
 		Action: stuck.Taint,
-		Instruction: rebooting(f) + "Bring the machine back, or make sure that it is powered off. If it is only cut off, " +
-			"its pods will run twice and can corrupt data. Once it is off:",
+		Instruction: rebooting(f) + "Bring the machine back, or make sure that it is powered off. If you taint a machine " +
+			"that is still running, its pods will run twice and can corrupt data. Once it is off:",
 		Args:        []string{"taint", "node", f.Name, outOfService},
-		Expect:      "Kubernetes then frees the pods and their volumes in about 30 seconds. Do not delete the Node before then, or freeing a volume takes 7 minutes.",
+		Expect:      "Kubernetes then frees the pods and their volumes in about 30 seconds. Do not delete the Node before then, because freeing a volume would then take 7 minutes.",
 		CanLoseData: true,
 	}
 	if f.ShutDown {
@@ -202,7 +202,7 @@ func deleteNode(f *facts) *stuck.Step {
 	}
 	step := &stuck.Step{
 		Action:      stuck.DeleteNode,
-		Instruction: rebooting(f) + left + " If it is parked, annotate it with " + keepSetting + ". If the machine is gone for good",
+		Instruction: rebooting(f) + left + " If you have switched it off on purpose, annotate it with " + keepSetting + ". If the machine is gone for good",
 		Args:        []string{"delete", "node", f.Name, "--wait=false"},
 		Expect:      "What the node leaves behind then becomes stale.",
 	}

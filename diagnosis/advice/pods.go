@@ -18,8 +18,8 @@ func deleteToleratingPod(f *facts) *stuck.Step {
 	}
 	step := &stuck.Step{
 		Action: stuck.DeletePod,
-		Instruction: "The taint does not evict " + p.String() + ". If the machine is only cut off, " +
-			"the pod will run twice and can corrupt its data. If it is powered off:",
+		Instruction: "The taint does not evict " + p.String() + ". If you force its deletion while the machine is still running, " +
+			"the pod will run twice and can corrupt its data. If the machine is powered off:",
 		Args:        deletePodArgs(p),
 		Expect:      "Kubernetes then frees the pod and its volumes in about 30 seconds.",
 		CanLoseData: true,
@@ -92,7 +92,7 @@ func changeSelector(f *facts) *stuck.Step {
 	}
 	restore := "Bring the machine back."
 	if f.State == stuck.NotFound {
-		restore = "Nothing shows that a Node had it, so check the selector for a typo. If it was a node, bring the machine back."
+		restore = "Nothing shows that a Node ever had this name, so check the selector for a typo. If it was a node, bring the machine back."
 	}
 	return &stuck.Step{
 		Action:      stuck.ChangeSelector,

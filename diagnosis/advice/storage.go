@@ -58,7 +58,7 @@ func checkDriver(f *facts) *stuck.Step {
 		step.Expect = "If the driver will never act, another step follows. " + readEverything().Instruction
 	}
 	if a.DetachError != "" {
-		step.Instruction = "Fix the CSI driver's error, and it tries again. It cannot detach a volume: " + a.DetachError
+		step.Instruction = "Fix the CSI driver's error, after which the driver tries again. It cannot detach a volume: " + a.DetachError
 	}
 	if !f.gone {
 		step.Expect += keepNode
@@ -104,15 +104,15 @@ func deleteClaim(f *facts) *stuck.Step {
 	if v.Kept {
 		return &stuck.Step{
 			Action:      stuck.RestoreMachine,
-			Instruction: restore + "Only to give up that data, remove the annotation " + document.KeepAnnotation + " from the claim and its volume.",
+			Instruction: restore + "If you want to give up that data instead, remove the annotation " + document.KeepAnnotation + " from the claim and its volume.",
 		}
 	}
 	return &stuck.Step{
 		Action:      stuck.DeleteClaim,
-		Instruction: restore + "Deleting the claim loses that data. Only if it is lost anyway, or the application can rebuild it:",
+		Instruction: restore + "Deleting the claim loses that data, so do it only if the data is lost anyway, or the application can rebuild it:",
 		Args:        slices.Concat([]string{"delete"}, claimRef(v), []string{"--wait=false"}),
 		Expect: "A StatefulSet then creates a new claim, and its pod starts with an empty volume. If the pod stays Pending, delete it. " +
-			"Any other claim is yours to recreate. Let a database recover before you replace its next member.",
+			"You have to recreate any other claim yourself. Let a database recover before you replace its next member.",
 		CanLoseData: true,
 	}
 }

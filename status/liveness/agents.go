@@ -85,7 +85,7 @@ func (a *AgentSource) Refresh(ctx context.Context) error {
 	a.agents = agents
 
 	if err != nil {
-		return fmt.Errorf("agents could not be consulted, so a running agent may not protect the entries of its deleted Node: %w", err)
+		return fmt.Errorf("there is no current report from the agents, so the machines of deleted Nodes might still be running: %w", err)
 	}
 	return nil
 }

@@ -157,13 +157,13 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 		}
 	}
 	if paused := pausedReports(c.freshReports()); len(paused) > 0 && !c.cfg.Paused {
-		c.addWarning(fmt.Errorf("agents of SweepReport %s are paused, so someone may have stopped removals on purpose; that does not stop a sweep",
+		c.addWarning(fmt.Errorf("agents of SweepReport %s are paused, so someone may have stopped removals on purpose; their pause does not stop this sweep",
 			strings.Join(paused, ", ")))
 	}
 	if c.cfg.Paused {
-		c.addWarning(fmt.Errorf("%s is paused, so removals were stopped on purpose; with this configuration, agents and --yes remove nothing", c.opts.configFile))
+		c.addWarning(fmt.Errorf("%s is paused, so removals were stopped on purpose; with this configuration, agents and sweeps with --yes remove nothing", c.opts.configFile))
 	} else if len(reported) > 0 {
-		c.addWarning(fmt.Errorf("agents and --yes remove nothing from %s; to change that, add the preset or the target to enforce", strings.Join(reported, ", ")))
+		c.addWarning(fmt.Errorf("agents and sweeps with --yes remove nothing from %s; to change that, add the preset or the target to enforce", strings.Join(reported, ", ")))
 	}
 
 	var found []string

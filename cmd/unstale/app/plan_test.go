@@ -119,7 +119,7 @@ func TestWarnsIfSweepReportIsUnusable(t *testing.T) {
 				f.sweep(),
 			}
 			for _, r := range results {
-				r.expect(t, exitOK, "agents could not be consulted", name)
+				r.expect(t, exitOK, "might still be running", name)
 			}
 			f.expectKeys(liveKeys)
 		})

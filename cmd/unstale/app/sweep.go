@@ -49,10 +49,10 @@ check still applies.
 
 With --yes, nobody reviews the plan, so two more rules apply. If you pass
 --config, only what the file lists under "enforce" is removed, and nothing if it
-is paused. And a resource is skipped if more than half of its entries look stale
-and they belong to at least five nodes, or if agents are holding its removals.
-The other resources are cleaned, and the command exits with 1. Use --max-stale
-to change the share.
+is paused. Also, a resource is skipped if more than half of its entries look
+stale and they belong to at least five nodes, or if agents are holding its
+removals. The other resources are cleaned, and the command exits with 1. Use
+--max-stale to change the share.
 
 The exit code is also 1 if a target could not be swept completely. With --node,
 it is 1 if the Node exists, or if some of its state remains. State that is kept

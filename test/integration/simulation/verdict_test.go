@@ -250,7 +250,7 @@ func TestVerdict(t *testing.T) {
 		},
 		"a lost permission": {
 			run:  func(f *fixture) { f.startCluster(3); f.injectOn("list widgets", fault{err: errForbidden}) },
-			want: v1alpha1.Forbidden, within: 7 * time.Minute, output: "widgets is Forbidden",
+			want: v1alpha1.Forbidden, within: 7 * time.Minute, output: "a request for widgets was denied",
 		},
 		"the pruner has lost its permission": {
 			run: func(f *fixture) {
@@ -262,7 +262,7 @@ func TestVerdict(t *testing.T) {
 		},
 		"no pruner": {
 			run:  func(f *fixture) { f.installBroken(recoveryConfig) },
-			want: v1alpha1.NotSwept, within: 3 * time.Minute, output: "nodeRecovery is NotSwept",
+			want: v1alpha1.NotSwept, within: 3 * time.Minute, output: "some or all of nodeRecovery",
 		},
 		"the gossip port is blocked on one node of three": {
 			run:  func(f *fixture) { f.network.Partition(rankedNodes(3)[2]); f.installBroken("") },
