@@ -215,7 +215,7 @@ config:
 func TestPoliciesIgnoreEnforce(t *testing.T) {
 	render := func(settings string) string {
 		values := "config:\n  presets: [" + strings.Join(allPresetNames(), ", ") + "]\n" + allTargetKindsConfig + settings
-		return toYAML(t, renderObjects(t, values, "--show-only", "templates/admissionpolicies.yaml"))
+		return toYAML(t, renderObjects(t, values, "--show-only", "templates/admissionpolicies/*"))
 	}
 	want := render("")
 	for _, settings := range []string{"  enforce: [kured, deep]", enforceEverything, enforceEverything + "  paused: true"} {

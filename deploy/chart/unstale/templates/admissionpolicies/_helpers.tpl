@@ -1,3 +1,32 @@
+{{/*
+Root on a node can steal the token of the agent that runs there. RBAC (see ../_rbac_helpers.tpl) decides which requests that
+token may send, and the policies in this folder restrict what its writes may contain. They do not restrict reads.
+
+  nodes.yaml        tainting and deleting Nodes, for node recovery
+  removals.yaml     creating and deleting Removals, which are the history of what the agents have removed
+  sweepreport.yaml  writing the SweepReport, in which the agents report their health
+  entries.yaml      removing entries from the status or the metadata of a target's objects
+  objects.yaml      deleting a target's objects
+
+A request must pass every validation of each policy that matches it. Each policy requires a token that is bound to a pod,
+because only such a token names its node. The variable callerNode holds that name, or is empty for any other token.
+
+No policy depends on config.enforce or config.paused. Helm applies roles before policies, so a policy must already be in effect
+when an upgrade grants the writes that it restricts.
+*/}}
+
+{{/* unstale.policyBinding renders the binding that puts the policy .name into effect. .root is the top-level context. */}}
+{{- define "unstale.policyBinding" -}}
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ .name }}
+  labels: {{- include "unstale.labels" .root | nindent 4 }}
+spec:
+  policyName: {{ .name }}
+  validationActions: [Deny, Audit]
+{{- end -}}
+
 {{/* unstale.splitPath splits a field path into a JSON list. For example, status.groups[example.com/a] has three elements. */}}
 {{- define "unstale.splitPath" -}}
 {{- $elements := list -}}
@@ -5,9 +34,12 @@
 {{- $elements | toJson -}}
 {{- end -}}
 
-{{/* unstale.cel.fieldOrDefault returns a CEL expression for the field at .path in .object, or .default if it is unset. */}}
+{{/*
+unstale.cel.fieldOrDefault returns a CEL expression for the field at .path in the variable .of, or .default if the field is
+unset. An example is object[?"status"][?"nodes"].orValue([]).
+*/}}
 {{- define "unstale.cel.fieldOrDefault" -}}
-{{- if .path }}{{ .object }}{{ range .path }}[?{{ toJson . }}]{{ end }}.orValue({{ .default }}){{ else }}dyn({{ .object }}){{ end -}}
+{{- if .path }}{{ .of }}{{ range .path }}[?{{ toJson . }}]{{ end }}.orValue({{ .default }}){{ else }}dyn({{ .of }}){{ end -}}
 {{- end -}}
 
 {{/*
@@ -16,12 +48,17 @@ is true if the target may remove v, which is a finalizer or the key of a label o
 name that belongs to Kubernetes, which is one that the regular expression .reservedNames matches.
 */}}
 {{- define "unstale.cel.selectsEntry" -}}
-{{- with .target.namespace }}oldObject.metadata.?namespace.orValue("") == {{ toJson . }} && {{ end -}}
-{{- with .target.names }}oldObject.metadata.name in {{ toJson . }} && {{ end -}}
+{{- with .target.namespace -}}
+oldObject.metadata.?namespace.orValue("") == {{ toJson . }} &&
+{{ end -}}
+{{- with .target.names -}}
+oldObject.metadata.name in {{ toJson . }} &&
+{{ end -}}
 {{- if .path.keys -}}
 v in {{ toJson .path.keys }}
 {{- else if .path.pattern -}}
-v.matches({{ .path.pattern | toJson | replace "'" "\\u0027" }}) && !v.matches({{ toJson .reservedNames }})
+v.matches({{ .path.pattern | toJson | replace "'" "\\u0027" }}) &&
+!v.matches({{ toJson .reservedNames }})
 {{- else -}}
 false{{/* the target is invalid, which validate-job.yaml explains */}}
 {{- end -}}
@@ -33,72 +70,24 @@ target's namespace and matches its label selector. The syntax is that of k8s.io/
 operators < and >, the expression requires only that the label exists.
 */}}
 {{- define "unstale.cel.selectsObject" -}}
-{{- $terms := list -}}
-{{- with .namespace }}{{ $terms = append $terms (printf "request.namespace == %s" (toJson .)) }}{{ end -}}
-{{- range regexFindAll `[^,(]+(\([^)]*\))?` (.labelSelector | default "" | trim) -1 -}}
-{{- $key := regexFind `[\w./-]+` . -}}
-{{- $label := printf "oldObject.metadata.?labels[?%s]" (toJson $key) -}}
-{{- $rest := regexReplaceAll `\s` (regexReplaceAll `^[\s!]*[\w./-]+` . "") "" -}}
+{{- $requirements := regexFindAll `[^,(]+(\([^)]*\))?` (.labelSelector | default "" | trim) -1 -}}
+{{- if .namespace -}}
+request.namespace == {{ toJson .namespace }}
+{{- else if not $requirements -}}
+true
+{{- end -}}
+{{- range $i, $requirement := $requirements -}}
+{{- $key := regexFind `[\w./-]+` $requirement -}}
+{{- $rest := regexReplaceAll `\s` (regexReplaceAll `^[\s!]*[\w./-]+` $requirement "") "" -}}
 {{- $operator := regexFind `^(notin|in|!=|==|=)` $rest -}}
 {{- $values := $rest | trimPrefix $operator | trimAll "()" | splitList "," -}}
-{{- if not $operator -}}
-{{- $terms = append $terms (printf "%s%s.hasValue()" (ternary "!" "" (contains "!" .)) $label) -}}
+{{- if or $i $.namespace }} &&
+{{ end -}}
+{{- if $operator -}}
+{{ if has $operator (list "notin" "!=") }}!{{ end }}(oldObject.metadata.?labels[?{{ toJson $key }}].hasValue() &&
+  oldObject.metadata.?labels[?{{ toJson $key }}].value() in {{ toJson $values }})
 {{- else -}}
-{{- $terms = append $terms (printf "%[1]s(%[2]s.hasValue() && %[2]s.value() in %[3]s)" (ternary "!" "" (has $operator (list "notin" "!="))) $label (toJson $values)) -}}
+{{ if contains "!" $requirement }}!{{ end }}oldObject.metadata.?labels[?{{ toJson $key }}].hasValue()
 {{- end -}}
 {{- end -}}
-{{- join " && " $terms | default "true" -}}
-{{- end -}}
-
-{{/*
-unstale.admissionPolicy renders a ValidatingAdmissionPolicy and its binding. Arguments:
-
-  root                        the top-level context
-  name                        the name of both objects
-  group, resource, operation  the requests to match
-  object                      if set, match only the object of this name, but the requests of all users, not only the agents
-  variables                   a list of {name, expression}
-  validations                 a list of {expression, message}
-*/}}
-{{- define "unstale.admissionPolicy" -}}
-{{- $labels := include "unstale.labels" .root }}
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ .name }}
-  labels: {{- $labels | nindent 4 }}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
-    - {apiGroups: [{{ .group | quote }}], apiVersions: ["*"], operations: [{{ .operation }}], resources: [{{ .resource | quote }}]{{ with .object }}, resourceNames: [{{ quote . }}]{{ end }}}
-  {{- if not .object }}
-  matchConditions:
-  - name: agents
-    expression: {{ printf "request.userInfo.username in %s" (include "unstale.agentUsers" .root) | squote }}
-  {{- end }}
-  variables:
-  # The node name claim of a pod-bound token, or empty.
-  - name: callerNode
-    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
-  {{- range .variables }}
-  - name: {{ .name }}
-    expression: {{ .expression | squote }}
-  {{- end }}
-  validations:
-  {{- range .validations }}
-  - expression: {{ .expression | squote }}
-    message: {{ .message | quote }}
-    reason: Forbidden
-  {{- end }}
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: {{ .name }}
-  labels: {{- $labels | nindent 4 }}
-spec:
-  policyName: {{ .name }}
-  validationActions: [Deny, Audit]
 {{- end -}}

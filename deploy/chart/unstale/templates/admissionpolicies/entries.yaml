@@ -1,0 +1,164 @@
+{{- /*
+These policies restrict the targets that remove entries from objects, which are those under config.entries and in most presets.
+An entry is a key of a map or an item of a list, at a path such as status.nodes or metadata.annotations. A resource has one policy
+for its status and one for its metadata. Once a target is enforced, RBAC lets agents patch the status subresource, or the whole
+object if the target's paths are in the metadata. RBAC also limits that to the target's namespace and names, if it has any.
+
+Without the policies, a stolen token could write anything into that status. With a target in the metadata, it could rewrite the whole
+object. For example, it could replace the image in kured's DaemonSet, and so run its own code on every node.
+
+With them, the token cannot add or change an entry, change any other field, or touch an object that has the annotation
+unstale.dev/keep=true. A policy cannot tell which entries are stale, so the token can still do the following:
+
+- In a status, it can remove any or all of the entries at a target's path, including those of live nodes.
+- In the metadata, it can remove the labels, annotations and finalizers that a target selects with its keys or its pattern.
+- In a list, it can reorder the entries, or replace one that it may remove with a copy of another.
+- It can rewrite metadata.managedFields.
+
+All targets of the resource count, whether or not they are enforced, except for those with reportOnly.
+*/}}
+{{- if .Values.admissionPolicies.enabled }}
+{{- $settings := include "unstale.settings" . | fromJson }}
+{{- $reservedNames := .Files.Get "files/reserved-names.txt" | trim }}
+{{- /*
+Searching a list for each of its items exceeds the CEL cost budget above about 1,000 items. Newer servers can index the list by
+node name instead. Indexing fails if a node appears twice, in which case || falls back to the search.
+*/}}
+{{- $canIndex := semverCompare ">=1.33.0-0" .Capabilities.KubeVersion.Version }}
+
+{{- /*
+Group the targets' paths by policy. In the metadata, each path also gets the selectors of its targets. With node recovery,
+nodes.yaml decides how a Node may be patched, and ../validation.yaml refuses to enforce a target in the metadata of Nodes.
+*/}}
+{{- $policies := dict }}
+{{- range $target := $settings.entries }}
+{{- $group := $target.resource.group | default "" }}
+{{- if not (and $settings.recovery (eq $group "") (eq $target.patchedResource "nodes")) }}
+{{- $inStatus := hasSuffix "/status" $target.patchedResource }}
+{{- $id := printf "%s%s.%s" $target.resource.resource (ternary "" "-metadata" $inStatus) $group | trimSuffix "." }}
+{{- $policy := index $policies $id | default (dict "group" $group "resource" $target.patchedResource "fields" dict) }}
+{{- $_ := set $policies $id $policy }}
+{{- if not $target.reportOnly }}
+{{- range $path := $target.paths }}
+{{- $field := index $policy.fields $path.path | default (dict "nodeField" ($path.nodeField | default "") "selectors" list) }}
+{{- $_ := set $policy.fields $path.path $field }}
+{{- if not $inStatus }}
+{{- $selector := include "unstale.cel.selectsEntry" (dict "target" $target "path" $path "reservedNames" $reservedNames) }}
+{{- $_ := set $field "selectors" (append $field.selectors $selector) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- range $id, $policy := $policies }}
+{{- $name := printf "%s-entries-%s" (include "unstale.fullname" $) $id }}
+{{- $paths := keys $policy.fields | sortAlpha }}
+{{- /*
+$mayChange maps each parent on the way to a path, as a JSON list, to those of its fields that may change. For status.nodes, status
+may change in the object, and nodes may change in the status. The API server itself updates managedFields, and raises the
+generation of some resources, such as that of a Deployment whose annotations change.
+*/}}
+{{- $mayChange := dict `[]` (list "metadata") `["metadata"]` (list "managedFields" "generation") }}
+{{- range $paths }}
+{{- $elements := include "unstale.splitPath" . | fromJsonArray }}
+{{- range $depth, $child := $elements }}
+{{- $parent := slice $elements 0 $depth | toJson }}
+{{- $_ := set $mayChange $parent (append (index $mayChange $parent | default list) $child | uniq) }}
+{{- end }}
+{{- end }}
+{{- $parents := keys $mayChange | sortAlpha }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}
+  labels: {{- include "unstale.labels" $ | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [{{ quote $policy.group }}], apiVersions: ["*"], operations: [UPDATE], resources: [{{ quote $policy.resource }}]}
+  matchConditions:
+  - name: agents
+    expression: request.userInfo.username in {{ include "unstale.agentUsers" $ }}
+  variables:
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  # The entries at each path, after and before the request.
+  {{- range $i, $path := $paths }}
+  {{- $elements := include "unstale.splitPath" $path | fromJsonArray }}
+  - name: new{{ $i }}
+    expression: >-
+      {{ include "unstale.cel.fieldOrDefault" (dict "of" "object" "path" $elements "default" "[]") }}
+  - name: old{{ $i }}
+    expression: >-
+      {{ include "unstale.cel.fieldOrDefault" (dict "of" "oldObject" "path" $elements "default" "[]") }}
+  {{- if $canIndex }}
+  {{- $nodeField := include "unstale.splitPath" (index $policy.fields $path).nodeField | fromJsonArray }}
+  {{- $nodeName := include "unstale.cel.fieldOrDefault" (dict "of" "v" "path" $nodeField "default" `""`) }}
+  - name: old{{ $i }}ByNode
+    expression: >-
+      variables.old{{ $i }}.transformMapEntry(i, v, { {{- $nodeName }}: v})
+  - name: new{{ $i }}ByNode
+    expression: >-
+      variables.new{{ $i }}.transformMapEntry(i, v, { {{- $nodeName }}: v})
+  {{- end }}
+  {{- end }}
+  # The object, its metadata, and every other parent of those paths.
+  {{- range $i, $parent := $parents }}
+  - name: newParent{{ $i }}
+    expression: >-
+      {{ include "unstale.cel.fieldOrDefault" (dict "of" "object" "path" (fromJsonArray $parent) "default" "{}") }}
+  - name: oldParent{{ $i }}
+    expression: >-
+      {{ include "unstale.cel.fieldOrDefault" (dict "of" "oldObject" "path" (fromJsonArray $parent) "default" "{}") }}
+  {{- end }}
+  validations:
+  - expression: variables.callerNode != ""
+    message: the token must be bound to a pod on a node
+    reason: Forbidden
+  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+    message: the object is protected by the unstale.dev/keep annotation
+    reason: Forbidden
+  {{- range $i, $path := $paths }}
+  {{- $old := print "variables.old" $i }}
+  {{- $new := print "variables.new" $i }}
+  - expression: >-
+      type({{ $new }}) == map &&
+        {{ $new }}.all(k, k in {{ $old }} && {{ $new }}[k] == {{ $old }}[k]) ||
+      type({{ $new }}) == list && {{ $new }}.size() <= {{ $old }}.size() && (
+        {{- if $canIndex }}
+        {{ $new }}ByNode.all(k, k in {{ $old }}ByNode && {{ $new }}ByNode[k] == {{ $old }}ByNode[k]) ||
+        {{- end }}
+        {{ $new }}.all(v, v in {{ $old }}))
+    message: {{ printf "entries in %s may only be removed, not added or changed" $path | quote }}
+    reason: Forbidden
+  {{- with $selectors := (index $policy.fields $path).selectors }}
+  # Other writers share the metadata, so each entry must either remain or be selected by a target.
+  - expression: >-
+      {{- if and $canIndex (eq $path "metadata.finalizers") }}
+      {{ $old }}.all(v, v in {{ $new }}ByNode ||
+        {{- join " ||\n" $selectors | nindent 8 }}) ||
+      {{- end }}
+      {{ $old }}.all(v, v in {{ $new }} ||
+        {{- join " ||\n" $selectors | nindent 8 }})
+    message: {{ printf "only entries that a target selects may be removed from %s" $path | quote }}
+    reason: Forbidden
+  {{- end }}
+  {{- end }}
+  {{- range $i, $parent := $parents }}
+  {{- $old := print "variables.oldParent" $i }}
+  {{- $new := print "variables.newParent" $i }}
+  {{- $exempt := index $mayChange $parent | toJson }}
+  - expression: >-
+      {{ $new }}.all(k, k in {{ $exempt }} ||
+        k in {{ $old }} && {{ $new }}[k] == {{ $old }}[k]) &&
+      {{ $old }}.all(k, k in {{ $exempt }} || k in {{ $new }})
+    message: {{ printf "other fields in %s must not change" (fromJsonArray $parent | join "." | default "the object") | quote }}
+    reason: Forbidden
+  {{- end }}
+---
+{{ include "unstale.policyBinding" (dict "root" $ "name" $name) }}
+{{- end }}
+{{- end }}

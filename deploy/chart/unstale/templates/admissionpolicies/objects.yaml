@@ -1,0 +1,65 @@
+{{- /*
+These policies restrict the targets that delete whole objects, which are those under config.objects and in some presets. There is
+one policy for each resource. Once such a target is enforced, RBAC lets agents delete the objects of its resource, in the target's
+namespace if it has one.
+
+Without the policy, a stolen token could delete all of those objects, because RBAC knows nothing of label selectors.
+
+With it, the token can still delete every object that matches the namespace and the label selector of a target, even if the object
+belongs to a live node. It cannot delete an object that has finalizers or the annotation unstale.dev/keep=true. All targets of the
+resource count, whether or not they are enforced, except for those with reportOnly.
+*/}}
+{{- if .Values.admissionPolicies.enabled }}
+{{- $settings := include "unstale.settings" . | fromJson }}
+
+{{- /* Group the targets by resource. */}}
+{{- $policies := dict }}
+{{- range $target := $settings.objects }}
+{{- $group := $target.resource.group | default "" }}
+{{- $name := printf "%s-objects-%s.%s" (include "unstale.fullname" $) $target.resource.resource $group | trimSuffix "." }}
+{{- $policy := index $policies $name | default (dict "group" $group "resource" $target.resource.resource "selectors" list) }}
+{{- if not $target.reportOnly }}
+{{- $_ := set $policy "selectors" (append $policy.selectors (include "unstale.cel.selectsObject" $target) | uniq) }}
+{{- end }}
+{{- $_ := set $policies $name $policy }}
+{{- end }}
+
+{{- range $name, $policy := $policies }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}
+  labels: {{- include "unstale.labels" $ | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [{{ quote $policy.group }}], apiVersions: ["*"], operations: [DELETE], resources: [{{ quote $policy.resource }}]}
+  matchConditions:
+  - name: agents
+    expression: request.userInfo.username in {{ include "unstale.agentUsers" $ }}
+  variables:
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: variables.callerNode != ""
+    message: the token must be bound to a pod on a node
+    reason: Forbidden
+  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+    message: the object is protected by the unstale.dev/keep annotation
+    reason: Forbidden
+  - expression: request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid
+    message: a deletion requires a UID precondition
+    reason: Forbidden
+  - expression: oldObject.metadata.?finalizers.orValue([]).size() == 0
+    message: cannot delete an object that has finalizers
+    reason: Forbidden
+  - expression: >-
+      {{- join " ||\n" $policy.selectors | default "false" | nindent 6 }}
+    message: the object does not match the namespace and label selector of any target
+    reason: Forbidden
+---
+{{ include "unstale.policyBinding" (dict "root" $ "name" $name) }}
+{{- end }}
+{{- end }}

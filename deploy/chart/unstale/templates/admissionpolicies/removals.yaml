@@ -1,0 +1,84 @@
+{{- /*
+These two policies protect the history. It consists of Removals, in which agents save what they have removed, so that
+"unstale undo" can restore it. Once anything other than a kernel table is enforced, RBAC lets agents create, list and delete
+Removals, but never change one. Agents delete old Removals to limit the size of the history.
+
+Without these policies, a stolen token could create a Removal in the name of another node, erase the history of another release,
+or create Removals that the agents never delete, because they have a finalizer or hide their size.
+
+With them, the token can still do the following:
+
+- It can create any number of Removals for this release, with forged records, as long as each one names the token's own node.
+- It can delete every Removal of this release, whichever node created it.
+- It can read the Removals of all releases.
+*/}}
+{{- $settings := include "unstale.settings" . | fromJson }}
+{{- if and .Values.admissionPolicies.enabled $settings.report }}
+{{- $name := include "unstale.fullname" . }}
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}-removals-create
+  labels: {{- include "unstale.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [unstale.dev], apiVersions: ["*"], operations: [CREATE], resources: [removals]}
+  matchConditions:
+  - name: agents
+    expression: request.userInfo.username in {{ include "unstale.agentUsers" . }}
+  variables:
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: variables.callerNode != ""
+    message: the token must be bound to a pod on a node
+    reason: Forbidden
+  - expression: >-
+      object.metadata.?labels[?"unstale.dev/report"].orValue("") == {{ toJson $settings.report }}
+    message: the label unstale.dev/report must name the SweepReport of this release
+    reason: Forbidden
+  - expression: object.?agent.orValue("") == variables.callerNode
+    message: agent must be the node of the token's pod
+    reason: Forbidden
+  - expression: object.metadata.?annotations[?"unstale.dev/size"].orValue("") == string(object.?records.orValue("").size())
+    message: the annotation unstale.dev/size must be the length of records
+    reason: Forbidden
+  - expression: object.metadata.?finalizers.orValue([]).size() == 0 && object.metadata.?ownerReferences.orValue([]).size() == 0
+    message: a Removal must have no finalizers or owners
+    reason: Forbidden
+  # Only the records count toward the size of the history. The CRD limits the other fields, except for these two.
+  - expression: bytes("%s %s".format([dyn(object.metadata), dyn(object).?time.orValue("")])).size() <= 4096
+    message: the metadata and the time of a Removal must not exceed 4 KiB
+    reason: Forbidden
+---
+{{ include "unstale.policyBinding" (dict "root" . "name" (print $name "-removals-create")) }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}-removals-delete
+  labels: {{- include "unstale.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [unstale.dev], apiVersions: ["*"], operations: [DELETE], resources: [removals]}
+  matchConditions:
+  - name: agents
+    expression: request.userInfo.username in {{ include "unstale.agentUsers" . }}
+  variables:
+  - name: callerNode
+    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  validations:
+  - expression: variables.callerNode != ""
+    message: the token must be bound to a pod on a node
+    reason: Forbidden
+  - expression: >-
+      oldObject.metadata.?labels[?"unstale.dev/report"].orValue("") == {{ toJson $settings.report }}
+    message: the label unstale.dev/report must name the SweepReport of this release
+    reason: Forbidden
+---
+{{ include "unstale.policyBinding" (dict "root" . "name" (print $name "-removals-delete")) }}
+{{- end }}
