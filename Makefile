@@ -179,8 +179,9 @@ e2e: ## Test the chart on three local nodes with real kubelets (requires root; A
 	@$(MAKE) --no-print-directory image chart TAG= ARCHITECTURES="$$(go env GOHOSTARCH)"
 	@exec setpriv --pdeathsig TERM test/e2e/run.sh $(ARCHIVE) bin/unstale-0.0.0-dev.tgz $(ARGS)
 
-lint: ## Run golangci-lint and actionlint, and verify the generated API, the mutants and the go.mod files
+lint: ## Run golangci-lint and actionlint, and verify the chart's line lengths, the generated API, the mutants and the go.mod files
 	@test/tools/preflight.sh go
+	@if grep -rnE '.{161}' deploy/chart/unstale/templates; then echo "These lines are longer than 160 characters. Break them up." >&2; exit 1; fi
 	@set -e; lint=$$(test/tools/tool.sh lint); \
 	for os in linux windows; do echo "golangci-lint: $$os"; GOOS=$$os "$$lint" run; done
 	@for dir in test/tools/controlplane test/tools/envtest; do go -C $$dir vet . || exit; done

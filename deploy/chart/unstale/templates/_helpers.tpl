@@ -129,10 +129,13 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- define "unstale.settings" -}}
 {{- $config := include "unstale.config" . | fromYaml -}}
 {{- $presets := .Files.Get "files/presets.yaml" | fromYaml -}}
-{{- $settings := dict "config" $config "report" (dig "name" "unstale" $config.report) "kernel" (kindIs "map" $config.kernel) "bpf" (not (empty ($config.kernel).bpfMaps)) "recovery" (kindIs "map" $config.nodeRecovery) -}}
+{{- $settings := dict "config" $config "report" (dig "name" "unstale" $config.report) "recovery" (kindIs "map" $config.nodeRecovery) -}}
+{{- $_ := set $settings "kernel" (kindIs "map" $config.kernel) -}}
+{{- $_ := set $settings "bpf" (not (empty ($config.kernel).bpfMaps)) -}}
 {{- /* A custom target replaces a preset target of the same name. */ -}}
 {{- $customNames := list -}}
-{{- range concat ($config.entries | default list) ($config.objects | default list) (($config.kernel).ipsets | default list) (($config.kernel).bpfMaps | default list) -}}
+{{- $customTables := concat (($config.kernel).ipsets | default list) (($config.kernel).bpfMaps | default list) | default list -}}
+{{- range concat ($config.entries | default list) ($config.objects | default list) $customTables -}}
 {{- $customNames = append $customNames .name -}}
 {{- end -}}
 {{- range $kind := list "entries" "objects" -}}
@@ -161,7 +164,7 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- if $preset.bpf }}{{ $_ := set $settings "bpf" true }}{{ end -}}
 {{- range $preset.tables }}{{ if not (has . $customNames) }}{{ $tables = append $tables . }}{{ end }}{{ end -}}
 {{- end -}}
-{{- range concat ($kernel.ipsets | default list) ($kernel.bpfMaps | default list) }}{{ $tables = append $tables .name }}{{ end -}}
+{{- range $customTables }}{{ $tables = append $tables .name }}{{ end -}}
 {{- if and $settings.kernel (dig "conntrack" "enabled" true $kernel) }}{{ $tables = concat $tables (list "conntrack" "service-backends") }}{{ end -}}
 {{- if $kernel.hostLocalNetworks }}{{ $tables = append $tables "host-local" }}{{ end -}}
 {{- if and $settings.kernel (dig "hns" "enabled" true $kernel) }}{{ $tables = concat $tables (list "hns" "hns-sets") }}{{ end -}}

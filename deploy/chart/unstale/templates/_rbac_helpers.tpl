@@ -86,7 +86,8 @@ in its errors.
 {{- range .settings.objects }}
 {{- if eq .namespace $.namespace }}
 # {{ .name }}
-- {apiGroups: [{{ .resource.group | default "" | quote }}], resources: [{{ quote .resource.resource }}], verbs: [list{{ if has .name $.settings.enforced }}, get, delete{{ end }}]}
+{{- $verbs := ternary "list, get, delete" "list" (has .name $.settings.enforced) }}
+- {apiGroups: [{{ .resource.group | default "" | quote }}], resources: [{{ quote .resource.resource }}], verbs: [{{ $verbs }}]}
 {{- end }}
 {{- end }}
 {{- if and (not .namespace) .settings.report .settings.writesAPI }}

@@ -18,7 +18,8 @@ metadata:
 {{- range $namespaces | uniq | sortAlpha }}
 {{- $args := dict "root" $ "settings" $settings "namespace" . }}
 {{- include "unstale.role" (dict "root" $ "name" $name "namespace" . "accounts" $accounts "rules" (include "unstale.agentRules" $args)) }}
-{{- include "unstale.role" (dict "root" $ "name" (printf "%s-targets" $name) "namespace" . "accounts" $accounts "rules" (include "unstale.targetRules" $args)) }}
+{{- $targets := printf "%s-targets" $name }}
+{{- include "unstale.role" (dict "root" $ "name" $targets "namespace" . "accounts" $accounts "rules" (include "unstale.targetRules" $args)) }}
 {{- if $settings.recovery }}
 {{- $pruner := printf "%s-pruner" $name }}
 {{- include "unstale.role" (dict "root" $ "name" $pruner "namespace" . "accounts" (list $pruner) "rules" (include "unstale.prunerRules" $args)) }}

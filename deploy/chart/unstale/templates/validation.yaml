@@ -7,32 +7,40 @@ schema and validate-job.yaml check the rest.
 
 {{- /* Detection runs on every upgrade, so "*" would enforce the preset of a new product without a review. */}}
 {{- if and $config.enforce (not (hasKey .Values.config "presets")) }}
-{{- fail (printf "config.enforce requires an explicit config.presets list, which may be empty; to select the presets detected in this cluster, pass %s; enforce a new preset only in a later upgrade, so that its admission policies precede its permissions" (include "unstale.presetsFlag" .)) }}
+{{- fail (print "config.enforce requires an explicit config.presets list, which may be empty; "
+  "to select the presets detected in this cluster, pass " (include "unstale.presetsFlag" .) "; "
+  "enforce a new preset only in a later upgrade, so that its admission policies precede its permissions") }}
 {{- end }}
 
 {{- $configured := $config.presets | default list }}
 {{- range concat $settings.entries $settings.objects (($config.kernel).ipsets | default list) (($config.kernel).bpfMaps | default list) }}
-{{- if has .name ($config.presets | default list) }}{{ fail (printf "target %s has the name of an enabled preset, so config.enforce could not tell them apart; rename it" .name) }}{{ end }}
+{{- if has .name ($config.presets | default list) }}
+{{- fail (printf "target %s has the name of an enabled preset, so config.enforce could not tell them apart; rename it" .name) }}
+{{- end }}
 {{- $configured = append $configured .name }}
 {{- end }}
 {{- range $config.enforce }}
 {{- if hasKey $settings.choices . }}
 {{- else if has . $configured }}{{ fail (printf "%q can only report, because of reportOnly: true; remove it from config.enforce" .) }}
-{{- else }}{{ fail (printf "%q in config.enforce is neither an enabled preset nor a configured target; the valid names are %s" . (keys $settings.choices | sortAlpha | join ", ")) }}
+{{- else }}
+{{- $valid := keys $settings.choices | sortAlpha | join ", " }}
+{{- fail (printf "%q in config.enforce is neither an enabled preset nor a configured target; the valid names are %s" . $valid) }}
 {{- end }}
 {{- end }}
 
 {{- /* Each of the two policies for Nodes would deny what the other allows. */}}
 {{- range $settings.entries }}
 {{- if and $settings.recovery $.Values.admissionPolicies.enabled (has .name $settings.enforced) (not .resource.group) (eq .patchedResource "nodes") }}
-{{- fail (printf "target %s patches Nodes, which the admission policies cannot allow together with config.nodeRecovery; do not enforce the target, or move it to a second release with its own config.report.name and ports" .name) }}
+{{- fail (print "target " .name " patches Nodes, which the admission policies cannot allow together with config.nodeRecovery; "
+  "do not enforce the target, or move it to a second release with its own config.report.name and ports") }}
 {{- end }}
 {{- end }}
 
 {{- /* The container runtime cannot create a mount point in the read-only ConfigMap, so no pod would start. */}}
 {{- range concat (.Values.extraVolumeMounts | default list) ((.Values.pruner).extraVolumeMounts | default list) }}
 {{- if hasPrefix "/etc/unstale/" (printf "%s/" .mountPath) }}
-{{- fail (printf "the volume %s cannot be mounted at %s, because /etc/unstale holds the configuration; choose a path outside it, such as /etc/unstale-%s" .name .mountPath .name) }}
+{{- fail (print "the volume " .name " cannot be mounted at " .mountPath ", because /etc/unstale holds the configuration; "
+  "choose a path outside it, such as /etc/unstale-" .name) }}
 {{- end }}
 {{- end }}
 
