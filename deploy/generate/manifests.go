@@ -13,15 +13,18 @@ import (
 // helmLabels matches the labels that mark an object as managed by Helm.
 var helmLabels = regexp.MustCompile(`(?m)^ +(app\.kubernetes\.io/managed-by|helm\.sh/chart): .*\n`)
 
-// renderManifests renders the chart with its default values, and with every preset that it can detect.
+// renderManifests renders the chart with the presets of the README's example, so that the result is short enough to review.
 func renderManifests(helm string) (map[string][]byte, error) {
-	args := []string{"template", "unstale", chartDir, "--namespace", "unstale", "--kube-version", "1.30.0", "--no-hooks"}
-	for _, p := range chartPresets() {
-		if p.Group != "" {
-			// The chart detects a preset by the prefix "GROUP/", so the version can be left out.
-			args = append(args, "--api-versions", p.Group+"/")
-		}
-	}
+	const command = "template unstale " + chartDir + " --namespace unstale --kube-version 1.30.0 --no-hooks"
+	const presets = "config.presets={kured,nri-plugins}"
+	const header = yamlHeader + `#
+# This is the Helm chart with the presets kured and nri-plugins. It enforces nothing, so its agents only report what is stale.
+# To render it for other presets, name them in this command, and run it in a clone of https://github.com/unstale/unstale:
+#
+#   helm ` + command + ` \
+#     --set '` + presets + `'
+`
+	args := append(strings.Fields(command), "--set", presets)
 
 	var stderr bytes.Buffer
 	cmd := exec.Command(helm, args...)
@@ -33,7 +36,7 @@ func renderManifests(helm string) (map[string][]byte, error) {
 
 	return map[string][]byte{
 		"setup.yaml":   []byte(yamlHeader + namespaceYAML + "---\n" + deploy.SweepReportCRD + deploy.RemovalCRD),
-		"unstale.yaml": append([]byte(yamlHeader), helmLabels.ReplaceAll(out, nil)...),
+		"unstale.yaml": append([]byte(header), helmLabels.ReplaceAll(out, nil)...),
 	}, nil
 }
 
