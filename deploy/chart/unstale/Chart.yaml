@@ -1,6 +1,8 @@
 apiVersion: v2
 name: unstale
 description: A garbage collector for per-node state in Kubernetes.
+home: https://github.com/unstale/unstale
+sources: [https://github.com/unstale/unstale]
 type: application
 version: 0.1.0
 appVersion: dev
