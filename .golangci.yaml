@@ -249,6 +249,7 @@ linters:
             - "$all"
             - "!${config-path}/deploy/image/**"
             - "!${config-path}/deploy/oci/**"
+            - "!${config-path}/deploy/push/**"
             - "!${config-path}/test/**"
             - "!$test"
           deny:

@@ -1,6 +1,13 @@
-# Builds for other platforms may need a dedicated builder first: docker buildx create --use
+# "make push" builds and uploads the Linux image without Docker. This file is the alternative, and requires BuildKit, which is
+# the default since Docker 23.
 #
-# Linux image (the default target):
+# Linux image (the default target), for this machine's architecture:
+#
+#   docker build --tag REGISTRY/unstale:dev . && docker push REGISTRY/unstale:dev
+#
+# Docker's default builder may reject the next two commands. If so, first run: docker buildx create --use
+#
+# Linux image for both architectures:
 #
 #   docker buildx build --platform linux/amd64,linux/arm64 --tag REGISTRY/unstale:dev --push .
 #

@@ -2,9 +2,9 @@
 # $XDG_CACHE_HOME/unstale or ~/.cache/unstale.
 
 .DEFAULT_GOAL := help
-.PHONY: help build licenses image chart release demo test test-all test-race test-kernel test-chart test-alerts test-browser \
-	test-advice test-compat test-dockerfile test-windows test-release e2e lint generate screenshots bench bench-kernel mutants fuzz cover \
-	test-vm controlplane clean
+.PHONY: help build licenses image push chart release demo test test-all test-race test-kernel test-chart test-alerts test-browser \
+	test-advice test-compat test-dockerfile test-push test-windows test-release e2e lint generate screenshots bench bench-kernel mutants \
+	fuzz cover test-vm controlplane clean
 
 # A commit tagged vX.Y.Z is a release. Any other commit yields a snapshot. Set TAG if the commit has several tags.
 TAG     := $(shell git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null)
@@ -37,6 +37,7 @@ RETARGET = sed -e 's|ghcr.io/unstale/|$(REGISTRY)/|g' -e 's|github.com/unstale/u
 
 ARCHITECTURES = amd64 arm64
 ARCHIVE = bin/unstale-image.tar
+LAYOUT  = $(ARCHIVE).d
 IMAGE   = $(REGISTRY)/unstale:$(IMAGE_TAG)
 
 # K8S selects the Kubernetes version; see test/tools/controlplane/build.sh. By default, tests accept any prebuilt version.
@@ -76,6 +77,15 @@ image: licenses ## Build the amd64 and arm64 image without a container engine (b
 	@go run ./deploy/image -licenses bin/LICENSES -o $(ARCHIVE) -name $(IMAGE) -source https://github.com/$(REPOSITORY) \
 		-version "$(VERSION)" -commit "$(COMMIT)" -date "$(DATE)" \
 		$(foreach arch,$(ARCHITECTURES),$(arch)=$(ARCHIVE:.tar=-$(arch)))
+
+# The name and the login are checked first, because building the image takes minutes.
+push: ## Build the image and upload it to a registry, without a container engine (IMAGE=REGISTRY/unstale:dev)
+	@test "$(origin IMAGE)" != file || { echo "Name the image that you want to upload: make push IMAGE=REGISTRY/unstale:dev" >&2; exit 1; }
+	@test/tools/preflight.sh go
+	@go run ./deploy/push "$(IMAGE)"
+	@$(MAKE) --no-print-directory image
+	@rm -rf $(LAYOUT) && mkdir $(LAYOUT) && tar -xf $(ARCHIVE) -C $(LAYOUT)
+	@go run ./deploy/push "$(IMAGE)" $(LAYOUT)
 
 # Equivalent to "helm package", but reproducible: files carry the commit date.
 chart: ## Package the Helm chart (bin/unstale-VERSION.tgz)
@@ -154,6 +164,10 @@ test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt
 test-dockerfile: ## Build the Dockerfile with buildah and run the image's binary (requires root)
 	@test/tools/preflight.sh go root buildah
 	@test/tools/release/dockerfile.sh
+
+test-push: ## Push the image to a real registry, and run it from there with containerd (requires root)
+	@test/tools/preflight.sh go root containerd registry
+	@test/tools/release/push.sh
 
 # Skipped tests need Unix sockets, permissions or renames, or features that Wine lacks (error texts, a name for localhost,
 # thousands of connections per second). wineserver starts first: go test would otherwise wait for it as a child process.

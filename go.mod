@@ -9,7 +9,7 @@ require (
 	github.com/cilium/ebpf v0.22.0 // BPF maps
 	github.com/go-logr/logr v1.4.4 // discards client-go's logs
 	github.com/google/go-cmp v0.7.0 // tests: prints the difference between two values
-	github.com/google/go-containerregistry v0.22.1 // builds the image; not linked into the binary
+	github.com/google/go-containerregistry v0.22.1 // builds and pushes the image; not linked into the binary
 	github.com/hashicorp/go-msgpack/v2 v2.1.5 // tests: encodes memberlist messages
 	github.com/hashicorp/memberlist v0.7.0 // gossip
 	github.com/prometheus/client_golang v1.25.0 // metrics
@@ -45,6 +45,8 @@ require (
 	github.com/Microsoft/go-winio v0.6.2 // indirect
 	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/davecgh/go-spew v1.1.2-0.20180830191138-d8f796af33cc // indirect
+	github.com/docker/cli v29.7.2+incompatible // indirect
+	github.com/docker/docker-credential-helpers v0.9.3 // indirect
 	github.com/fxamacker/cbor/v2 v2.9.1 // indirect
 	github.com/go-openapi/jsonpointer v1.0.0 // indirect
 	github.com/go-openapi/jsonreference v1.0.0 // indirect

@@ -27,6 +27,7 @@ jobs:
         - {target: test-browser, root: true}
         - {target: test-windows, root: true}
         - {target: test-dockerfile, root: true}
+        - {target: test-push, root: true}
         - {target: e2e, root: true}
     env:
       TARGET: ${{ matrix.target }}

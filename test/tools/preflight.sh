@@ -1,7 +1,7 @@
 #!/bin/sh
 # Checks the prerequisites of a build or test run before it starts:
 #
-#   preflight.sh [go] [cc] [make] [promtool] [chromium] [ipset] [conntrack] [iptables] [containerd] [ip] [jq] [root] [wine] [buildah] [bpftool] [qemu]
+#   preflight.sh [go] [cc] [make] [promtool] [chromium] [ipset] [conntrack] [iptables] [containerd] [ip] [jq] [root] [wine] [buildah] [registry] [bpftool] [qemu]
 #
 # As root on Debian or Ubuntu it installs the missing packages. Otherwise it prints a command that provides them.
 set -eu
@@ -96,6 +96,11 @@ need_buildah() {
 	command -v buildah >/dev/null || missing="$missing buildah"
 }
 
+# "make push" is tested against it.
+need_registry() {
+	command -v docker-registry >/dev/null || missing="$missing docker-registry"
+}
+
 # The BPF benchmarks use it as a baseline.
 need_bpftool() {
 	command -v bpftool >/dev/null || missing="$missing bpftool"
@@ -132,7 +137,7 @@ install_missing() {
 		echo "Installing$missing failed. Run this manually: $command" >&2
 		return 1
 	fi
-	for service in prometheus containerd; do
+	for service in prometheus containerd docker-registry; do
 		case "$missing " in
 		*" $service "*) systemctl disable "$service" >>"$log" 2>&1 || true ;; # there may be no systemd
 		esac
