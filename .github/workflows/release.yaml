@@ -14,12 +14,12 @@ jobs:
       id-token: write       # keyless signing
       attestations: write   # build provenance
     steps:
-    - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+    - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       with: {fetch-depth: 0, persist-credentials: false}
-    - uses: actions/setup-go@40f1582b2485089dde7abd97c1529aa768e1baff # v5.6.0
+    - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
       with: {go-version: "1.26", check-latest: true, cache: false} # another job could have poisoned a cache
     - uses: sigstore/cosign-installer@7e8b541eb2e61bf99390e1afd4be13a184e9ebc5 # v3.10.1
-    - uses: docker/login-action@c94ce9fb468520275223c153574b00df6fe4bcc9 # v3.7.0
+    - uses: docker/login-action@4907a6ddec9925e35a0a9e82d7399ccc52663121 # v4.1.0
       with: {registry: ghcr.io, username: "${{ github.actor }}", password: "${{ github.token }}"}
     - run: |
         make release PUBLISH=1 REPOSITORY="$GITHUB_REPOSITORY" TAG="$GITHUB_REF_NAME"
@@ -35,7 +35,11 @@ jobs:
         cosign sign --yes "$REGISTRY/charts/unstale@$chart"
       shell: bash # sets pipefail
       id: image
-    - uses: actions/attest-build-provenance@e8998f949152b193b063cb0ec769d69d929409be # v2.4.0
+    - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
       with: {subject-checksums: bin/release/checksums.txt}
-    - uses: actions/attest-build-provenance@e8998f949152b193b063cb0ec769d69d929409be # v2.4.0
-      with: {subject-name: "${{ env.REGISTRY }}/unstale", subject-digest: "${{ steps.image.outputs.digest }}", push-to-registry: true}
+    - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
+      with:
+        subject-name: ${{ env.REGISTRY }}/unstale
+        subject-digest: ${{ steps.image.outputs.digest }}
+        push-to-registry: true
+        create-storage-record: false # it would need the permission artifact-metadata

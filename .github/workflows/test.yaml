@@ -32,17 +32,17 @@ jobs:
     env:
       TARGET: ${{ matrix.target }}
     steps:
-    - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+    - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       with: {fetch-depth: 0} # the version comes from the tags
     # setup-go's own cache has one key for all jobs, so it would hold only what the fastest job has compiled.
-    - uses: actions/setup-go@40f1582b2485089dde7abd97c1529aa768e1baff # v5.6.0
+    - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
       id: go
       with: {go-version: "1.26", check-latest: true, cache: false}
     - name: Put Go's caches, the test control plane and the tools in one directory
       run: |
         mkdir -p ~/cache
         printf '%s\n' "GOCACHE=$HOME/cache/build" "GOMODCACHE=$HOME/cache/modules" "UNSTALE_CACHE=$HOME/cache/unstale" >>"$GITHUB_ENV"
-    - uses: actions/cache@0057852bfaa89a56745cba8c7296529d2fc39830 # v4.3.0
+    - uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
       with:
         path: ~/cache
         key: ${{ matrix.target }}-go${{ steps.go.outputs.go-version }}-${{ hashFiles('**/go.sum', 'test/**/*.sh', 'test/tools/controlplane/*.go') }}
