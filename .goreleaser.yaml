@@ -51,5 +51,4 @@ release:
   - *chart
   - *manifests
   - {glob: bin/release/krew/unstale.yaml, name_template: krew.yaml} # one of the manifests is named unstale.yaml too
-changelog:
-  disable: true # CHANGELOG.md is written by hand
+# Make passes the release's description with --release-notes, which has no effect if changelog.disable is set here.

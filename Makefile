@@ -94,13 +94,16 @@ chart: ## Package the Helm chart (bin/unstale-VERSION.tgz)
 	@find bin/chart -type f -exec $(RETARGET) -i {} +
 	@tar -C bin/chart --sort=name --owner=0 --group=0 --numeric-owner --mode=u+rw,go=r,a+X --mtime='$(DATE)' -cf - unstale | gzip -n >$(CHART)
 
+# The release's description is the first section of CHANGELOG.md, with absolute links to the files at the release's commit.
 release: image chart ## Build all release artifacts in bin (PUBLISH=1 also signs and publishes them)
 	@rm -rf bin/manifests && mkdir -p bin/manifests
 	@for file in setup unstale; do $(RETARGET) -e 's/unstale:dev$$/unstale:$(IMAGE_TAG)/' -e 's/version: dev$$/version: $(IMAGE_TAG)/' deploy/manifests/$$file.yaml >bin/manifests/$$file.yaml; done
 	@echo $(REGISTRY) >bin/registry
+	@awk '/^## / { section++; next } section == 1' CHANGELOG.md | \
+		sed -E 's|\]\(([^):]+)\)|](https://github.com/$(REPOSITORY)/blob/$(COMMIT)/\1)|g' >bin/release-notes.md
 	@goreleaser=$$($(RELEASE_TOOL) -n goreleaser) || exit; \
 	REPOSITORY="$(REPOSITORY)" RELEASE="$(RELEASE)" LDFLAGS="$(LDFLAGS)" GORELEASER_CURRENT_TAG="$(TAG)" \
-	"$$goreleaser" release --clean $(if $(TAG),,--snapshot) $(if $(PUBLISH),,--skip=publish$(comma)sign)
+	"$$goreleaser" release --clean --release-notes bin/release-notes.md $(if $(TAG),,--snapshot) $(if $(PUBLISH),,--skip=publish$(comma)sign)
 
 demo: build controlplane ## Run five agents against a local API server (ARGS=--keep leaves it running)
 	@$(CONTROLPLANE) go run ./test/demo $(ARGS)

@@ -38,6 +38,13 @@ tar -xzf release/unstale_0.0.1_linux_amd64.tar.gz
 cmp unstale unstale-image-amd64 # the binary that "make e2e" tests
 [ "$(go env GOHOSTARCH)" != amd64 ] || ./unstale version | grep -F v0.0.1
 
+# GoReleaser must run the step that reads the description, and must not list the commits in its place.
+grep -q 'generating changelog' "$dir/log"
+[ ! -e release/CHANGELOG.md ]
+# The description starts like the first section of the changelog, and has neither its heading nor a relative link.
+[ "$(grep -m 1 . release-notes.md | cut -d '[' -f 1)" = "$(sed '1,/^## /d' ../CHANGELOG.md | grep -m 1 . | cut -d '[' -f 1)" ]
+if grep -E '^## |\]\([^):]*\)' release-notes.md; then exit 1; fi
+
 image=ghcr.io/other-owner/unstale:v0.0.1
 [ "$(cat registry)/unstale:v0.0.1" = $image ] # where the workflow pushes it
 tar -xOf unstale-image.tar index.json | grep -qF "\"$image\""
@@ -46,7 +53,8 @@ tar -xOf unstale-image.tar index.json | grep -qF "\"$image\""
 for file in chart.yaml manifests/unstale.yaml; do
 	[ "$(awk '$1 == "image:" { print $2 }' $file | sort -u)" = $image ]
 done
-if grep -E '(github.com|ghcr.io)/unstale' chart.yaml manifests/*.yaml release/krew/unstale.yaml; then exit 1; fi
+grep -qx 'home: https://github.com/Other-Owner/fork' chart/unstale/Chart.yaml
+if grep -E '(github.com|ghcr.io)/unstale' chart.yaml chart/unstale/Chart.yaml manifests/*.yaml release/krew/unstale.yaml; then exit 1; fi
 
 manifest=$PWD/release/krew/unstale.yaml
 uris=$(awk '$1 == "uri:" { print $2 }' "$manifest")
