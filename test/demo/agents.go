@@ -15,7 +15,7 @@ import (
 
 const (
 	// exitTimeout is how long an agent may take to exit after a signal.
-	exitTimeout = 30 * time.Second
+	exitTimeout = 2 * time.Minute
 	// logTailLines is how many lines of each agent's log are added to an error.
 	logTailLines = 15
 )
@@ -33,7 +33,7 @@ type agentProcess struct {
 }
 
 // start writes config to a file and starts the agent of a node with it. It does not wait for the agent to become ready.
-func (f *fleet) start(node, config string) error {
+func (f *fleet) start(node, role, config string) error {
 	configFile := filepath.Join(f.dir, node+".yaml")
 	if err := os.WriteFile(configFile, []byte(config), 0o600); err != nil {
 		return err
@@ -44,7 +44,7 @@ func (f *fleet) start(node, config string) error {
 	}
 	defer log.Close()
 
-	cmd := exec.Command(f.binary, "agent", "--config", configFile, "--node", node, "--kubeconfig", f.kubeconfig)
+	cmd := exec.Command(f.binary, "agent", "--config", configFile, "--node", node, "--role", role, "--kubeconfig", f.kubeconfig)
 	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start the agent on %s: %w", node, err)
@@ -83,6 +83,9 @@ func (f *fleet) killAll() {
 	clear(f.running)
 }
 
+// nodes returns the sorted names of the nodes whose agents are running.
+func (f *fleet) nodes() []string { return slices.Sorted(maps.Keys(f.running)) }
+
 func (f *fleet) logFile(node string) string { return filepath.Join(f.dir, node+".log") }
 
 // readLog returns the lines that the agent of a node has logged.
@@ -94,35 +97,30 @@ func (f *fleet) readLog(node string) ([]string, error) {
 	return strings.Split(strings.TrimSpace(string(data)), "\n"), nil
 }
 
-// removal is the log record of an entry's removal.
-type removal struct {
-	Msg, Target, Key, Reason string
-	Undo                     json.RawMessage
-
-	agent string // the node whose agent logged it
-}
-
-// findRemoval searches the logs of the initial agents, including stopped ones, for the removal of a node's entry from the
-// policy.
-func (f *fleet) findRemoval(node string) (removal, error) {
+// findRemover searches the logs of the initial agents, including stopped ones, for the removal of a node's entry from the
+// policy. It returns the node whose agent logged it.
+func (f *fleet) findRemover(node string) (string, error) {
 	for _, agent := range liveNodes {
 		lines, err := f.readLog(agent)
 		if err != nil {
-			return removal{}, err
+			return "", err
 		}
 		for _, line := range lines {
-			r := removal{agent: agent}
+			var r struct {
+				Msg, Target, Key string
+				Undo             json.RawMessage
+			}
 			if json.Unmarshal([]byte(line), &r) == nil && r.Msg == "removing" && r.Target == policyTarget && r.Key == node && r.Undo != nil {
-				return r, nil
+				return agent, nil
 			}
 		}
 	}
-	return removal{}, fmt.Errorf("no agent logged the removal of %s with an undo record", node)
+	return "", fmt.Errorf("no agent logged the removal of %s with an undo record", node)
 }
 
 // withLogs appends the last log lines of each running agent to err. It skips logs that cannot be read.
 func (f *fleet) withLogs(err error) error {
-	for _, node := range slices.Sorted(maps.Keys(f.running)) {
+	for _, node := range f.nodes() {
 		lines, readErr := f.readLog(node)
 		if readErr != nil {
 			continue

@@ -32,7 +32,8 @@ var (
 // showDeadBackend shows an agent resetting a connection whose backend has died on another node.
 func (d *demo) showDeadBackend(ctx context.Context) error {
 	local, remote := d.network.local, d.network.remote
-	printLine("A client runs on %s. A second private network namespace acts as the node of a Service's pods.", kernelNode)
+	printLine("When a Service's backend dies without closing its connections, its clients hang. A client runs on %s, and a second", kernelNode)
+	printLine("private network namespace stands for the node of the backends, web-1 and web-2.")
 
 	var listener net.Listener
 	err := remote.Do(func() (err error) {
@@ -55,9 +56,9 @@ func (d *demo) showDeadBackend(ctx context.Context) error {
 		return err
 	}
 	defer conn.Close()
-	printCheck("the client is connected to the Service %s, and web-1 (%s) answers", serviceIP, web1IP)
+	defer context.AfterFunc(ctx, func() { conn.Close() })() // so that Ctrl-C interrupts a read
+	printCheck("The client is connected to the Service %s, and web-1 (%s) answers.", serviceIP, web1IP)
 
-	printLine("web-1 dies without closing its connections. New connections go to web-2.")
 	err = errors.Join(
 		remote.Do(func() error { return netlink.AddrDel(loopback, hostAddress(web1IP)) }),
 		local.Do(func() error { return routeService(serviceIP, web2IP) }),
@@ -70,23 +71,23 @@ func (d *demo) showDeadBackend(ctx context.Context) error {
 	if _, err := readAnswer(conn, time.Second); !errors.Is(err, os.ErrDeadlineExceeded) {
 		return fmt.Errorf("the client got the error %v, want it to hang", err)
 	}
-	printCheck("the client hangs, because its node's conntrack entry still leads to web-1")
+	printCheck("web-1 has died. The client hangs, because its node's conntrack entry for the connection still leads there.")
 
-	printLine("The pod web-1 is deleted. After a grace period of 1s, the agent removes that entry.")
+	printLine("The pod web-1 is deleted, so the agent removes that entry after the grace period.")
 	deleted := time.Now()
 	if err := d.cluster.deleteBackend(ctx, "web-1"); err != nil {
 		return err
 	}
-	if _, err := readAnswer(conn, time.Minute); !errors.Is(err, syscall.ECONNRESET) {
+	if _, err := readAnswer(conn, framework.Timeout); !errors.Is(err, syscall.ECONNRESET) {
 		return fmt.Errorf("the client got the error %v, want a reset", err)
 	}
-	printCheck("the client was reset after %.1fs", time.Since(deleted).Seconds())
-	conn, err = d.network.connect(web2IP)
+	hung := time.Since(deleted)
+	newConn, err := d.network.connect(web2IP)
 	if err != nil {
 		return err
 	}
-	defer conn.Close()
-	printCheck("the client has reconnected, and web-2 (%s) answers", web2IP)
+	defer newConn.Close()
+	printCheck("The connection was reset after %.0fs. The client has reconnected, and web-2 (%s) answers.", hung.Seconds(), web2IP)
 	return nil
 }
 
@@ -167,7 +168,7 @@ func (c *cluster) createRunningPod(ctx context.Context, name, node string, ip ne
 	return c.createPod(ctx, fmt.Sprintf(`apiVersion: v1
 kind: Pod
 metadata: {name: %s}
-spec: {nodeName: %s, terminationGracePeriodSeconds: 0, containers: [{name: app, image: app}]}
+spec: {nodeName: %s, containers: [{name: app, image: app}]}
 status: {phase: Running, podIP: %s}`, name, node, ip))
 }
 
@@ -196,7 +197,7 @@ endpoints:
 // deleteBackend reverts createBackend.
 func (c *cluster) deleteBackend(ctx context.Context, name string) error {
 	return errors.Join(
-		c.client.Resource(apiserver.Pods).Namespace(metav1.NamespaceDefault).Delete(ctx, name, metav1.DeleteOptions{}),
+		c.deletePod(ctx, name),
 		c.client.Resource(endpointSlices).Namespace(metav1.NamespaceDefault).Delete(ctx, name, metav1.DeleteOptions{}),
 	)
 }

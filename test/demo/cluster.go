@@ -21,6 +21,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -95,6 +96,22 @@ func (c *cluster) createPod(ctx context.Context, manifest string) error {
 	return c.create(ctx, apiserver.Pods, metav1.NamespaceDefault, manifest)
 }
 
+// deletePod deletes a pod in the default namespace, without waiting for a kubelet to confirm that it has stopped.
+func (c *cluster) deletePod(ctx context.Context, name string) error {
+	if err := c.client.Resource(apiserver.Pods).Namespace(metav1.NamespaceDefault).Delete(ctx, name, *metav1.NewDeleteOptions(0)); err != nil {
+		return fmt.Errorf("delete the pod %s: %w", name, err)
+	}
+	return nil
+}
+
+func (c *cluster) getNode(ctx context.Context, name string) (*unstructured.Unstructured, error) {
+	node, err := c.client.Resource(apiserver.Nodes).Get(ctx, name, metav1.GetOptions{})
+	if err != nil {
+		return nil, fmt.Errorf("get Node %s: %w", name, err)
+	}
+	return node, nil
+}
+
 func (c *cluster) deleteNode(ctx context.Context, name string) error {
 	if err := c.client.Resource(apiserver.Nodes).Delete(ctx, name, metav1.DeleteOptions{}); err != nil {
 		return fmt.Errorf("delete Node %s: %w", name, err)
@@ -167,15 +184,14 @@ func (c *cluster) waitForAgents(ctx context.Context, nodes ...string) error {
 	})
 }
 
-// retry calls fn until it succeeds. After a minute, it returns the last error, prefixed with the operation.
+// retry calls fn until it succeeds. After framework.Timeout, it returns the last error, prefixed with the operation.
 func retry(ctx context.Context, operation string, fn func() error) error {
 	const (
 		interval  = 100 * time.Millisecond
-		timeout   = time.Minute
 		immediate = true // do not wait before the first attempt
 	)
 	var lastErr error
-	err := wait.PollUntilContextTimeout(ctx, interval, timeout, immediate, func(context.Context) (bool, error) {
+	err := wait.PollUntilContextTimeout(ctx, interval, framework.Timeout, immediate, func(context.Context) (bool, error) {
 		lastErr = fn()
 		return lastErr == nil, nil
 	})

@@ -51,9 +51,6 @@ func (d *demo) getDebug(path string, result any) (string, error) {
 // showDebugEndpoint asks an agent who owns the policy, and verifies that the answer is one of the running agents.
 func (d *demo) showDebugEndpoint(ctx context.Context) error {
 	const path = "/debug/owners?target=" + policyTarget
-	printStep("Ask an agent who owns the policy")
-	printLine("Each agent serves a status page, and a debug endpoint with the same facts as JSON.")
-	printLine("GET %s", debugURL(path))
 	return retry(ctx, "wait for the owner of the policy", func() error {
 		var owners struct{ Items []server.Owner }
 		body, err := d.getDebug(path, &owners)
@@ -66,17 +63,16 @@ func (d *demo) showDebugEndpoint(ctx context.Context) error {
 		if i < 0 || d.agents.running[owners.Items[i].Owner] == nil {
 			return fmt.Errorf("got %s", body)
 		}
-		printOutput(body)
-		printCheck("the agent on %s names the owner, %s", kernelNode, owners.Items[i].Owner)
+		printCheck("GET %s says that %s now owns the policy.", debugURL(path), owners.Items[i].Owner)
 		return nil
 	})
 }
 
 // saveScreenshot saves the status page of kernelNode's agent as a PNG file, once every target has a result.
 func (d *demo) saveScreenshot(ctx context.Context, file string) error {
-	for _, err := range []error{d.network.ipsetErr, d.network.serviceErr} {
+	for _, err := range []error{d.network.ipsetErr, d.network.bpfErr, d.network.serviceErr} {
 		if err != nil {
-			return fmt.Errorf("the screenshot must show the kernel tables, but a step was skipped: %w", err)
+			return fmt.Errorf("the screenshot must show the kernel tables, but one of them requires %w", err)
 		}
 	}
 	err := retry(ctx, "wait for the results of all targets", func() error {
@@ -95,7 +91,7 @@ func (d *demo) saveScreenshot(ctx context.Context, file string) error {
 	// 1,120 pixels is the narrowest window in which the page has tables, so its text is as large as possible in the README.
 	// The height ends the picture below the findings.
 	cmd := exec.CommandContext(ctx, "chromium", "--headless", "--no-sandbox", "--hide-scrollbars", "--disable-gpu",
-		"--user-data-dir="+filepath.Join(d.dir, "chromium"), "--force-device-scale-factor=2", "--window-size=1120,1544",
+		"--user-data-dir="+filepath.Join(d.dir, "chromium"), "--force-device-scale-factor=2", "--window-size=1120,1906",
 		"--run-all-compositor-stages-before-draw", "--screenshot="+file, debugURL("/"))
 	return d.network.do(func() error {
 		if output, err := cmd.CombinedOutput(); err != nil {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/vishvananda/netlink"
@@ -34,11 +33,11 @@ func createIPSet() error {
 	return netlink.IpsetCreate(namespaceSet, "hash:net", netlink.IpsetCreateOptions{})
 }
 
-// showReleasedIP shows an agent removing the ipset member of a pod that restarts without an IP, and keeping that of the
+// showIPSet shows an agent removing the ipset member of a pod that restarts without an IP, and keeping that of the
 // pod's neighbor.
-func (d *demo) showReleasedIP(ctx context.Context) error {
-	printLine("The pods api-1 (%s) and api-2 (%s) run on %s. Both are members of an ipset like those", api1IP, api2IP, kernelNode)
-	printLine("with which Azure Network Policy Manager enforces NetworkPolicies. The ipset is in a private network namespace.")
+func (d *demo) showIPSet(ctx context.Context) error {
+	printLine("Azure Network Policy Manager enforces NetworkPolicies with ipsets of pod IPs. If a pod's old IP stays in one, the next")
+	printLine("pod with that IP inherits its access. This ipset is in a private network namespace, which stands for %s.", kernelNode)
 	for i, ip := range []netip.Addr{api1IP, api2IP} {
 		if err := d.cluster.createRunningPod(ctx, fmt.Sprint("api-", i+1), kernelNode, ip); err != nil {
 			return err
@@ -54,8 +53,9 @@ func (d *demo) showReleasedIP(ctx context.Context) error {
 	if err := d.waitForMembers(ctx, api1IP, api2IP); err != nil {
 		return err
 	}
+	printCheck("The ipset has the IPs of the pods api-1 (%s) and api-2 (%s).", api1IP, api2IP)
 
-	printLine("api-1 restarts without an IP. If its old IP stayed in the ipset, the next pod with that IP would inherit its access.")
+	printLine("api-1 restarts without an IP. The agent waits for the grace period of kernel tables, which is 10s by default.")
 	restarted := time.Now()
 	pods := d.cluster.client.Resource(apiserver.Pods).Namespace(metav1.NamespaceDefault)
 	if _, err := pods.Patch(ctx, "api-1", types.MergePatchType, []byte(restartedStatus), metav1.PatchOptions{}, "status"); err != nil {
@@ -64,11 +64,11 @@ func (d *demo) showReleasedIP(ctx context.Context) error {
 	if err := d.waitForMembers(ctx, api2IP); err != nil {
 		return err
 	}
-	printCheck("the agent removed the member of api-1 after %.1fs, and kept that of api-2", time.Since(restarted).Seconds())
+	printCheck("The agent removed the IP of api-1 after %.0fs, and kept that of api-2.", time.Since(restarted).Seconds())
 	return nil
 }
 
-// waitForMembers waits until the ipset has exactly the given members, which must be sorted, and prints them.
+// waitForMembers waits until the ipset has exactly the given members, which must be sorted.
 func (d *demo) waitForMembers(ctx context.Context, want ...netip.Addr) error {
 	return retry(ctx, "wait for the members of the ipset", func() error {
 		var set *netlink.IPSetResult
@@ -87,7 +87,6 @@ func (d *demo) waitForMembers(ctx context.Context, want ...netip.Addr) error {
 		if fmt.Sprint(got) != fmt.Sprint(want) {
 			return fmt.Errorf("got %v, want %v", got, want)
 		}
-		printLine("  Members of %s: %s", namespaceSet, strings.Join(got, ", "))
 		return nil
 	})
 }

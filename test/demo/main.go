@@ -1,9 +1,8 @@
-// Command demo runs five agents against a local API server. It shows how they find and remove the entries that deleted
-// nodes leave in a shared resource, after both graceful shutdowns and node failures. An agent then removes a released pod
-// IP from an ipset, and recovers a connection to a dead backend. Finally, the CLI explains a dead Node.
+// Command demo runs five agents against a local API server. It shows how they clean up after nodes that shut down or fail,
+// recover a dead Node, and remove released pod IPs from kernel tables. The steps are listed in runSteps.
 //
-// The demo needs no root. The kernel tables are those of private network namespaces, which it creates in a user namespace
-// if necessary. If the kernel refuses, the demo skips those steps, and says why.
+// The kernel tables are those of private namespaces, so the demo never changes the host's. Only the BPF map needs root. For
+// the other tables, the demo creates a user namespace if necessary. It skips the steps that the kernel refuses, and says why.
 //
 // The demo verifies each step, and exits with code 1 if a check fails.
 //
@@ -29,7 +28,7 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// gracePeriod replaces the default of one minute, to keep the demo short.
+// gracePeriod replaces the default of one minute for the state of deleted nodes, because three steps wait for it in turn.
 const gracePeriod = 3 * time.Second
 
 func main() {
@@ -45,6 +44,9 @@ func main() {
 		os.Exit(code)
 	}
 	err := run(ctx, *binary, *screenshot, *keep)
+	if err != nil && ctx.Err() != nil {
+		err = errors.New("it was interrupted") // the agents get Ctrl-C too, so any check can fail
+	}
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "\nThe demo failed:", err)
@@ -59,10 +61,10 @@ type demo struct {
 	network *network
 	cli     *cli
 	agents  *fleet
-	skipped int // number of steps that this machine cannot run
+	monitor *safetyMonitor // runs from showFirstSweep to showNodeFailure
 }
 
-// run starts an API server, runs each part of the demo against it, and cleans up. If keep is true, it leaves the cluster
+// run starts an API server, runs the steps of the demo against it, and cleans up. If keep is true, it leaves the cluster
 // running for the user to explore before it cleans up.
 func run(ctx context.Context, binary, screenshot string, keep bool) (err error) {
 	binary, err = filepath.Abs(binary)
@@ -77,13 +79,13 @@ func run(ctx context.Context, binary, screenshot string, keep bool) (err error) 
 	}
 
 	start := time.Now()
-	printStep("Start kube-apiserver and etcd")
+	fmt.Println("This demo runs real unstale agents against a local kube-apiserver, and takes about two minutes.")
+	fmt.Println("The demo plays the part of the kubelets and of other products. Each ✓ is a check that has passed.")
 	server, err := apiserver.Launch()
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, server.Close()) }()
-	printCheck("the API server is ready after %.0fs", time.Since(start).Seconds())
 
 	dir, err := os.MkdirTemp("", "unstale-demo-")
 	if err != nil {
@@ -100,25 +102,64 @@ func run(ctx context.Context, binary, screenshot string, keep bool) (err error) 
 	defer d.network.close()
 	defer d.agents.killAll()
 
-	parts := []func(context.Context) error{d.showPlan, d.showCleanup, d.showNewNodes, d.showKernelTables, d.showDebugEndpoint}
-	if screenshot != "" {
-		parts = append(parts, func(ctx context.Context) error { return d.saveScreenshot(ctx, screenshot) })
+	summary, err := d.runSteps(ctx)
+	if err == nil && screenshot != "" {
+		err = d.saveScreenshot(ctx, screenshot)
 	}
-	for _, show := range append(parts, d.showWhy) {
-		if err := show(ctx); err != nil {
-			return d.agents.withLogs(err)
-		}
+	if err != nil {
+		return d.agents.withLogs(err)
 	}
 	d.agents.killAll()
-	fmt.Printf("\nAll checks passed in %.0fs.\n", time.Since(start).Seconds())
-	if d.skipped > 0 {
-		fmt.Printf("The demo skipped %d of its %d steps. The reasons are above.\n", d.skipped, stepNumber)
-	}
+	fmt.Printf("\nAll checks passed in %.0fs. %s", time.Since(start).Seconds(), summary)
 
 	if keep {
 		return d.runPlayground(ctx)
 	}
 	return nil
+}
+
+// runSteps runs the steps that this machine allows, and returns a list of what they showed and of those that it skipped.
+func (d *demo) runSteps(ctx context.Context) (string, error) {
+	ctx, cancel := context.WithCancel(ctx) // stops d.monitor on an early return
+	defer cancel()
+
+	steps := []struct {
+		title       string
+		show        func(context.Context) error
+		unavailable error
+		showed      string // empty if the next step covers it
+	}{
+		{"Find what deleted nodes left behind", d.showPlan, nil, ""},
+		{"Let the agents clean up", d.showFirstSweep, nil, "Agents remove what deleted nodes left behind, and keep the state of live nodes."},
+		{"Recover a dead Node, part 1", d.showDeadNode, nil, "The CLI says what a dead Node blocks, and how to free it."},
+		{"Stop an agent with SIGTERM", d.showClearOnStop, nil, "An agent that stops can clear its own key, while its Node still exists."},
+		{"Look up a removal, and preview its undo", d.showHistory, nil, "The cluster keeps a history, from which an entry can be restored."},
+		{"Cut the power of two nodes", d.showNodeFailure, nil, "When the agent in charge fails, another one takes over."},
+		{"Replace the three lost nodes", d.showNewNodes, nil, "New agents join the others, and a debug endpoint says who is in charge."},
+		{"Remove a released IP from an ipset", d.showIPSet, d.network.ipsetErr, "The old IP of a restarted pod leaves an ipset."},
+		{"Remove a released IP from a BPF map", d.showBPFMap, d.network.bpfErr, "The IP of a finished pod leaves a BPF map."},
+		{"Reset a hung connection", d.showDeadBackend, d.network.serviceErr, "A connection to a dead Service backend is reset, so its client can reconnect."},
+		{"Recover a dead Node, part 2", d.showRecovery, nil, "A dead Node is left alone while its machine exists, and is then tainted and deleted."},
+	}
+	summary, skipped := "The demo showed:\n", ""
+	for i, step := range steps {
+		fmt.Printf("\n%-4s%s\n", fmt.Sprint(i+1, "."), step.title)
+		if step.unavailable != nil {
+			printLine("This step is skipped. The list at the end says why.")
+			skipped += fmt.Sprintf("  - %s (step %d).\n    It requires %v.\n", step.title, i+1, step.unavailable)
+			continue
+		}
+		if err := step.show(ctx); err != nil {
+			return "", err
+		}
+		if step.showed != "" {
+			summary += "  ✓ " + step.showed + "\n"
+		}
+	}
+	if skipped != "" {
+		summary += "It skipped:\n" + skipped
+	}
+	return summary, nil
 }
 
 // checkAddressFree returns an error if it cannot listen on a TCP address.
@@ -129,15 +170,6 @@ func checkAddressFree(address string) error {
 	}
 	listener.Close()
 	return nil
-}
-
-// stepNumber is the number of the last step printed.
-var stepNumber int
-
-// printStep prints a numbered heading.
-func printStep(format string, args ...any) {
-	stepNumber++
-	fmt.Printf("\n%-4s%s\n", fmt.Sprint(stepNumber, "."), fmt.Sprintf(format, args...))
 }
 
 // printLine prints an indented line under the current step.

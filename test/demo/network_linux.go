@@ -20,8 +20,8 @@ type network struct {
 	local  *framework.NetNS // nil if the kernel refused
 	remote *framework.NetNS // stands for another node, which runs the pods of a Service
 
-	// Why the steps that need an ipset or a Service cannot run on this machine, or nil if they can.
-	ipsetErr, serviceErr error
+	// What this machine lacks for the steps that need an ipset, a BPF map or a Service, or nil if they can run.
+	ipsetErr, bpfErr, serviceErr error
 }
 
 // newNetwork builds as much of the network as the kernel allows. The agents can reach the API server at its usual URL.
@@ -33,19 +33,22 @@ func newNetwork(apiServerURL string) *network {
 		}
 	}
 	if err != nil {
-		err = fmt.Errorf("this step requires CAP_SYS_ADMIN and CAP_NET_ADMIN, or permission to create a user namespace (%w)", err)
-		return &network{ipsetErr: err, serviceErr: err}
+		userErr := fmt.Errorf("root, or permission to create a user namespace (%w)", err)
+		return &network{ipsetErr: userErr, bpfErr: fmt.Errorf("root (%w)", err), serviceErr: userErr}
 	}
 
 	n := &network{local: local}
 	if err := local.Do(createIPSet); err != nil {
-		n.ipsetErr = fmt.Errorf("this step requires a kernel with hash:net ipsets (%w)", err)
+		n.ipsetErr = fmt.Errorf("a kernel with hash:net ipsets (%w)", err)
+	}
+	if err := local.Do(createBPFMap); err != nil {
+		n.bpfErr = fmt.Errorf("root, and Linux 5.6 or later with BPF (%w)", err)
 	}
 	if n.remote, err = framework.NewNetNS(); err == nil {
 		err = connectNodes(local, n.remote)
 	}
 	if err != nil {
-		n.serviceErr = fmt.Errorf("this step requires a kernel with veth, nftables NAT, ctnetlink and conntrack timestamps (%w)", err)
+		n.serviceErr = fmt.Errorf("a kernel with veth, nftables NAT, ctnetlink and conntrack timestamps (%w)", err)
 	}
 	return n
 }

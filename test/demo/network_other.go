@@ -8,11 +8,11 @@ import (
 )
 
 // network is the host's own network, because only Linux has network namespaces.
-type network struct{ ipsetErr, serviceErr error }
+type network struct{ ipsetErr, bpfErr, serviceErr error }
 
 func newNetwork(string) *network {
-	err := errors.New("this step requires Linux")
-	return &network{ipsetErr: err, serviceErr: err}
+	err := errors.New("Linux")
+	return &network{ipsetErr: err, bpfErr: err, serviceErr: err}
 }
 
 func (*network) isPrivate() bool          { return false }
@@ -21,5 +21,6 @@ func (*network) close()                   {}
 
 func rerunInUserNamespace(context.Context) (exitCode int, ok bool) { return 0, false }
 
-func (*demo) showReleasedIP(context.Context) error  { return errors.ErrUnsupported }
+func (*demo) showIPSet(context.Context) error       { return errors.ErrUnsupported }
+func (*demo) showBPFMap(context.Context) error      { return errors.ErrUnsupported }
 func (*demo) showDeadBackend(context.Context) error { return errors.ErrUnsupported }

@@ -3,10 +3,12 @@ package main
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
@@ -76,6 +78,12 @@ func (d *demo) runPlayground(ctx context.Context) error {
 		live = append(live, fmt.Sprintf("worker-%d", i+1))
 	}
 	deleted := []string{"worker-25", "worker-26", "worker-27"}
+	if err := d.cluster.clearDemo(ctx); err != nil {
+		return err
+	}
+	if err := d.cluster.createDeadNode(ctx, "gpu-7", time.Now().Add(-12*time.Minute)); err != nil {
+		return err
+	}
 	if err := d.cluster.createNodes(ctx, live); err != nil {
 		return err
 	}
@@ -95,17 +103,27 @@ func (d *demo) runPlayground(ctx context.Context) error {
 	return nil
 }
 
+// clearDemo removes the state of the earlier steps that would confuse the playground's output.
+func (c *cluster) clearDemo(ctx context.Context) error {
+	// The agents were killed, so they did not remove themselves from the SweepReport. It also counts the removals in the
+	// history, so the two are cleared together.
+	clearStatus := []byte(`{"status": null}`)
+	_, err := c.client.Resource(v1alpha1.SweepReports).Patch(ctx, reportName, types.MergePatchType, clearStatus, metav1.PatchOptions{}, "status")
+	err = errors.Join(err,
+		c.client.Resource(v1alpha1.Removals).DeleteCollection(ctx, metav1.DeleteOptions{}, metav1.ListOptions{}),
+		c.client.Resource(apiserver.CRDs).Delete(ctx, heartbeats.Name(), metav1.DeleteOptions{}),
+		c.client.Resource(apiserver.CRDs).Delete(ctx, virtualMachines.Name(), metav1.DeleteOptions{}),
+		c.deletePod(ctx, stuckPod),
+	)
+	if err != nil {
+		return fmt.Errorf("clear the demo's state: %w", err)
+	}
+	return nil
+}
+
 // startPlaygroundAgent starts an agent on node, and waits until it reports the stale finalizer.
 func (d *demo) startPlaygroundAgent(ctx context.Context, node string) error {
-	// The previous agents were killed, so they did not remove themselves from the SweepReport.
-	reports := d.cluster.client.Resource(v1alpha1.SweepReports)
-	clearStatus := []byte(`{"status": null}`)
-	_, err := reports.Patch(ctx, reportName, types.MergePatchType, clearStatus, metav1.PatchOptions{}, "status")
-	if err != nil {
-		return fmt.Errorf("reset the SweepReport: %w", err)
-	}
-
-	if err := d.agents.start(node, playgroundConfig); err != nil {
+	if err := d.agents.start(node, "agent", playgroundConfig); err != nil {
 		return err
 	}
 	if err := d.cluster.waitForAgents(ctx, node); err != nil {

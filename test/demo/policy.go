@@ -8,9 +8,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
-	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -84,41 +82,6 @@ func (c *cluster) getEntries(ctx context.Context) (map[string]any, error) {
 	return entries, err
 }
 
-// printEntries prints a table that compares the Nodes with the policy's entries.
-func (c *cluster) printEntries(ctx context.Context) error {
-	entries, err := c.getEntries(ctx)
-	if err != nil {
-		return err
-	}
-	nodes, err := c.client.Resource(apiserver.Nodes).List(ctx, metav1.ListOptions{})
-	if err != nil {
-		return fmt.Errorf("list Nodes: %w", err)
-	}
-	existing := sets.New[string]()
-	for _, node := range nodes.Items {
-		existing.Insert(node.GetName())
-	}
-
-	fmt.Println()
-	printLine("%-8s  %-8s  ENTRY IN status.nodes", "NAME", "NODE")
-	for _, name := range allNodes {
-		nodeColumn := "deleted"
-		if existing.Has(name) {
-			nodeColumn = "exists"
-		}
-		entryColumn := "-"
-		if entry, ok := entries[name].(map[string]any); ok {
-			entryColumn = fmt.Sprintf("%v, generation %v", entry["status"], entry["generation"])
-			if !existing.Has(name) {
-				entryColumn += "   ← stale"
-			}
-		}
-		printLine("%-8s  %-8s  %s", name, nodeColumn, entryColumn)
-	}
-	fmt.Println()
-	return nil
-}
-
 // verifyEntries checks that the policy has entries for exactly the given nodes, which must be sorted, and that they
 // still have their original values.
 func (c *cluster) verifyEntries(ctx context.Context, nodes []string) error {
@@ -138,36 +101,19 @@ func (c *cluster) verifyEntries(ctx context.Context, nodes []string) error {
 	return nil
 }
 
-// waitForRemoval waits until the policy has no entries for the given nodes, and prints how long that took.
-func (c *cluster) waitForRemoval(ctx context.Context, nodes ...string) error {
-	start := time.Now()
-	err := retry(ctx, "wait for the removal of stale entries", func() error {
-		entries, err := c.getEntries(ctx)
-		if err != nil {
-			return err
-		}
-		for _, node := range nodes {
-			if entries[node] != nil {
-				return fmt.Errorf("the entry of %s still exists", node)
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	printCheck("removed after %.1fs: %s", time.Since(start).Seconds(), strings.Join(nodes, ", "))
-	return nil
+// waitForEntries waits until verifyEntries succeeds.
+func (c *cluster) waitForEntries(ctx context.Context, nodes []string) error {
+	return retry(ctx, "wait for the removal of stale entries", func() error { return c.verifyEntries(ctx, nodes) })
 }
 
-// waitForOwner waits until the SweepReport shows a removal from the policy and exactly one owner. The owner is the
-// agent that was elected to clean up the policy. waitForOwner returns the name of the owner's node.
+// waitForOwner waits until the SweepReport shows exactly one owner of the policy, and returns the name of its node. The
+// election hashes the nodes' names, so once it has settled, it never picks one that the demo needs or has stopped.
 func (c *cluster) waitForOwner(ctx context.Context) (string, error) {
 	var owner string
 	err := c.waitForReport(ctx, func(report *v1alpha1.SweepReportStatus) error {
 		owners := policyOwners(report)
-		if len(owners) != 1 {
-			return fmt.Errorf("the policy has the owners %v, want exactly one", owners)
+		if len(owners) != 1 || owners[0] == prunerNode || owners[0] == stoppedNode {
+			return fmt.Errorf("the policy has the owners %v, want exactly one other than %s and %s", owners, prunerNode, stoppedNode)
 		}
 		owner = owners[0]
 		return nil

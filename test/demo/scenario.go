@@ -4,11 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/deploy"
@@ -23,31 +28,50 @@ var (
 	allNodes     = slices.Concat(liveNodes, deletedNodes)
 )
 
-// kernelNode is the only node whose agent scrubs kernel tables, because all agents share one network namespace.
-const kernelNode = "node-9"
+const (
+	// stoppedNode is the node whose agent gets SIGTERM.
+	stoppedNode = "node-2"
+	// prunerNode runs the agent that recovers Nodes. The demo never stops it, because a successor would restart the wait.
+	prunerNode = "node-5"
+	// kernelNode is the only node whose agent scrubs kernel tables, because all agents share one network namespace.
+	kernelNode = "node-9"
+)
 
 // newNodes replace the nodes that the demo shuts down.
 var newNodes = []string{kernelNode, "node-10", "node-11"}
 
-const planConfig = `apiVersion: unstale.dev/v1alpha1
+// heartbeats is an invented resource whose writers refresh their keys, as clearOnStop requires. NRI plugins do not.
+var heartbeats = apiserver.CRD{Group: "example.com", Plural: "heartbeats", Kind: "Heartbeat", ClusterScoped: true}
+
+const heartbeatManifest = `apiVersion: example.com/v1
+kind: Heartbeat
+metadata: {name: storage}
+status: {nodes: {node-1: ok, node-2: ok, node-3: ok, node-4: ok, node-5: ok}}`
+
+// commonConfig is the configuration of the CLI, and the start of each agent's.
+const commonConfig = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 gracePeriod: %s
-presets: [nri-plugins]
-enforce: [nri-plugins]
+presets: [%s]
+entries:
+- name: heartbeats
+  resource: {group: example.com, version: v1, resource: heartbeats}
+  paths: [{path: status.nodes}]
+  clearOnStop: true
 `
 
-// At least half of the peers must keep running. Of these two, the demo stops at most one.
-const agentConfig = `apiVersion: unstale.dev/v1alpha1
-kind: AgentConfiguration
-gracePeriod: %s
+// At least half of the peers must keep running, and one of these two is prunerNode. The thresholds of node recovery are the
+// lowest that have an effect. The pruner lists the Nodes every sweepInterval, but at most every 15 seconds.
+const agentConfig = commonConfig + `enforce: ["*", nodeRecovery]
 sweepInterval: 5s
-gossip: {bindAddress: %[2]s, keyFile: %[3]q, peers: ["127.0.0.14:7947", "127.0.0.15:7947"]}
-http: {debugAddress: "%[2]s:9810", metricsAddress: ""}
-`
-
-const kernelConfig = `presets: [nri-plugins, azure-npm]
-enforce: [nri-plugins, azure-npm, conntrack, service-backends]
-kernel: {gracePeriod: 1s, nodeLocalIPs: true, stateDir: %q}
+gossip: {bindAddress: %[3]s, keyFile: %[4]q, peers: ["127.0.0.14:7947", "127.0.0.15:7947"]}
+http: {debugAddress: "%[3]s:9810", metricsAddress: ""}
+nodeRecovery:
+  taint: {after: 1m}
+  prune: {after: 61s, minReadyEtcdMembers: 0}
+  infrastructure:
+  - resource: {group: example.com, version: v1, resource: virtualmachines}
+    match: {providerID: spec.providerID}
 `
 
 // agentIP returns the loopback address of a node's agent, starting with 127.0.0.11.
@@ -60,13 +84,19 @@ func (d *demo) keyFile() string { return filepath.Join(d.dir, "gossip.key") }
 // startAgentsOn starts an agent for each node, and waits until the SweepReport lists all of them.
 func (d *demo) startAgentsOn(ctx context.Context, nodes []string) error {
 	for _, node := range nodes {
-		config := fmt.Sprintf(agentConfig, gracePeriod, agentIP(node), d.keyFile())
+		presets, kernelConfig, role := "nri-plugins", "", "agent"
 		if node == kernelNode && d.network.isPrivate() { // never touch the tables of the host
-			config += fmt.Sprintf(kernelConfig, filepath.Join(d.dir, "state"))
-		} else {
-			config += "presets: [nri-plugins]\nenforce: [nri-plugins]\n"
+			kernelConfig = fmt.Sprintf("kernel: {nodeLocalIPs: true, stateDir: %q}\n", filepath.Join(d.dir, "state"))
+			presets += ", azure-npm"
+			if d.network.bpfErr == nil { // otherwise, /sys/fs/bpf can be the host's
+				presets += ", aws-network-policy"
+			}
 		}
-		if err := d.network.do(func() error { return d.agents.start(node, config) }); err != nil {
+		if node == prunerNode {
+			role = "pruner"
+		}
+		config := fmt.Sprintf(agentConfig, gracePeriod, presets, agentIP(node), d.keyFile()) + kernelConfig
+		if err := d.network.do(func() error { return d.agents.start(node, role, config) }); err != nil {
 			return err
 		}
 	}
@@ -75,30 +105,32 @@ func (d *demo) startAgentsOn(ctx context.Context, nodes []string) error {
 
 // showPlan creates a policy with stale entries, and shows that "unstale plan" finds them without changing anything.
 func (d *demo) showPlan(ctx context.Context) error {
-	printStep("Create five Nodes and a TopologyAwarePolicy (containers/nri-plugins)")
-	printLine("Each node has an entry in the policy's status, and a NodeResourceTopology object of its own.")
-	printLine("Three deleted nodes have left theirs behind.")
+	printLine("Many products keep state for each node, and leave it behind when the Node is deleted. NRI plugins, for example, keep")
+	printLine("an entry in a shared policy and an object per node. Here, node-1 to node-5 exist, while node-6 to node-8 are deleted.")
 	if err := d.cluster.createNodes(ctx, liveNodes); err != nil {
 		return err
 	}
-	if err := d.cluster.create(ctx, apiserver.CRDs, "", apiserver.TopologyAwarePolicyCRD); err != nil {
-		return err
+	// All CRDs are created now, because the API server delays the creation of objects while their CRD is new.
+	for _, crd := range []string{
+		apiserver.TopologyAwarePolicyCRD, apiserver.NodeResourceTopologyCRD, heartbeats.YAML(), virtualMachines.YAML(),
+		deploy.RemovalCRD, deploy.SweepReportCRD,
+	} {
+		if err := d.cluster.create(ctx, apiserver.CRDs, "", crd); err != nil {
+			return err
+		}
 	}
 	if err := d.cluster.createPolicy(ctx, policyName, allNodes); err != nil {
 		return err
 	}
-	if err := d.cluster.create(ctx, apiserver.CRDs, "", apiserver.NodeResourceTopologyCRD); err != nil {
+	if err := d.cluster.create(ctx, heartbeats.GVR(), "", heartbeatManifest); err != nil {
 		return err
 	}
 	if err := d.cluster.createTopologies(ctx, allNodes); err != nil {
 		return err
 	}
-	if err := d.cluster.printEntries(ctx); err != nil {
-		return err
-	}
 
-	printStep("Preview the cleanup")
-	if err := os.WriteFile(filepath.Join(d.dir, "unstale.yaml"), fmt.Appendf(nil, planConfig, gracePeriod), 0o600); err != nil {
+	config := fmt.Sprintf(commonConfig, gracePeriod, "nri-plugins") + `enforce: ["*"]`
+	if err := os.WriteFile(filepath.Join(d.dir, "unstale.yaml"), []byte(config), 0o600); err != nil {
 		return err
 	}
 	if _, err := d.cli.show(ctx, exitStale, planArgs...); err != nil {
@@ -107,51 +139,16 @@ func (d *demo) showPlan(ctx context.Context) error {
 	if err := d.cluster.verifyEntries(ctx, allNodes); err != nil {
 		return err
 	}
-	printCheck("plan changed nothing")
+	printCheck("The plan is only a preview: the policy still has all eight entries.")
 	return nil
 }
 
-// showCleanup starts the agents, simulates a graceful shutdown and two node failures, and verifies that only the entries
-// of deleted nodes are removed.
-func (d *demo) showCleanup(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx) // stops the monitor on an early return
-	defer cancel()
-	monitor, err := d.cluster.startSafetyMonitor(ctx, liveNodes)
-	if err != nil {
+// showFirstSweep starts the agents, and waits until they have removed the entries of the deleted nodes.
+func (d *demo) showFirstSweep(ctx context.Context) (err error) {
+	printLine("An agent starts on each node. The agents find each other by gossip, and elect one owner to clean up each resource.")
+	printLine("The owner waits for a grace period in case a Node returns. The demo sets it to %s, and the default is a minute.", gracePeriod)
+	if d.monitor, err = d.cluster.startSafetyMonitor(ctx, liveNodes); err != nil {
 		return err
-	}
-	if err := d.startAgents(ctx); err != nil {
-		return err
-	}
-	owner, err := d.showFirstSweep(ctx) // the node whose agent was elected to clean up the policy
-	if err != nil {
-		return err
-	}
-	if err := d.showHistory(ctx); err != nil {
-		return err
-	}
-
-	// Of the other four nodes, one shuts down gracefully, one fails together with the owner, and two survive.
-	others := slices.DeleteFunc(slices.Clone(liveNodes), func(node string) bool { return node == owner })
-	gracefulNode, failingNode, survivors := others[0], others[1], others[2:]
-	if err := d.showGracefulShutdown(ctx, monitor, gracefulNode); err != nil {
-		return err
-	}
-	if err := d.showNodeFailure(ctx, monitor, failingNode, owner); err != nil {
-		return err
-	}
-	return d.showResult(ctx, monitor, survivors)
-}
-
-// startAgents creates the SweepReport and a gossip key, starts an agent for each live node, and waits until the
-// SweepReport lists all of them.
-func (d *demo) startAgents(ctx context.Context) error {
-	printStep("Start an agent on each node")
-	printLine("The agents listen on 127.0.0.11 to 127.0.0.15, discover each other through gossip, and elect an owner for the policy.")
-	for _, crd := range []string{deploy.RemovalCRD, deploy.SweepReportCRD} {
-		if err := d.cluster.create(ctx, apiserver.CRDs, "", crd); err != nil {
-			return err
-		}
 	}
 	if err := d.cluster.create(ctx, v1alpha1.SweepReports, "", deploy.SweepReport); err != nil {
 		return err
@@ -162,41 +159,89 @@ func (d *demo) startAgents(ctx context.Context) error {
 	if err := d.startAgentsOn(ctx, liveNodes); err != nil {
 		return err
 	}
-	printCheck("the SweepReport lists all five agents")
+
+	if err := d.cluster.waitForEntries(ctx, liveNodes); err != nil {
+		return err
+	}
+	remover, err := d.agents.findRemover(deletedNodes[0])
+	if err != nil {
+		return err
+	}
+	printCheck("The agent on %s removed the entries of the deleted nodes. The other five are unchanged.", remover)
 	return nil
 }
 
-// showFirstSweep waits until the initial stale entries are removed, and summarizes the log record of each removal. It returns
-// the node whose agent owns the policy.
-func (d *demo) showFirstSweep(ctx context.Context) (string, error) {
-	if err := d.cluster.waitForRemoval(ctx, deletedNodes...); err != nil {
-		return "", err
+// showClearOnStop stops an agent with SIGTERM, and verifies that this clears its key only where clearOnStop is set. It then
+// deletes the Node, and waits until the node's entry has left the policy too.
+func (d *demo) showClearOnStop(ctx context.Context) error {
+	printLine("An agent can remove its node's key as it shuts down, without waiting for the Node to be deleted. The setting")
+	printLine("clearOnStop enables that for a resource whose keys are refreshed regularly: here a Heartbeat, with a key for each node.")
+	if err := d.cluster.verifyHeartbeats(ctx, liveNodes); err != nil {
+		return err
 	}
-
-	printLine("The owner removes the three stale entries, and logs each:")
-	for _, node := range deletedNodes {
-		r, err := d.agents.findRemoval(node)
-		if err != nil {
-			return "", err
-		}
-		printLine("  agent on %s: %s %s (%s)", r.agent, r.Msg, r.Key, r.Reason)
-	}
-
-	owner, err := d.cluster.waitForOwner(ctx)
+	code, err := d.agents.stop(stoppedNode, syscall.SIGTERM)
 	if err != nil {
-		return "", err
+		return err
 	}
-	printCheck("the agent on %s owns the policy", owner)
-	return owner, nil
+	if code != 0 {
+		return fmt.Errorf("the agent on %s exited with code %d", stoppedNode, code)
+	}
+	remaining := d.agents.nodes()
+	if err := d.cluster.verifyHeartbeats(ctx, remaining); err != nil {
+		return err
+	}
+	printCheck("The agent on %s got SIGTERM and exited. Its key is gone, and the other four remain.", stoppedNode)
+
+	if _, err := d.cluster.getNode(ctx, stoppedNode); err != nil {
+		return err
+	}
+	if err := d.cluster.verifyEntries(ctx, liveNodes); err != nil {
+		return err
+	}
+	printCheck("The Node %s still exists, and so does its entry in the policy, for which clearOnStop is not set.", stoppedNode)
+
+	d.monitor.allowRemoval(stoppedNode)
+	if err := d.cluster.deleteNode(ctx, stoppedNode); err != nil {
+		return err
+	}
+	if err := d.cluster.waitForEntries(ctx, remaining); err != nil {
+		return err
+	}
+	printCheck("Once the Node was deleted, that entry was removed too.")
+	return nil
+}
+
+func (c *cluster) verifyHeartbeats(ctx context.Context, want []string) error {
+	object, err := c.client.Resource(heartbeats.GVR()).Get(ctx, "storage", metav1.GetOptions{})
+	if err != nil {
+		return fmt.Errorf("get the Heartbeat: %w", err)
+	}
+	keys, _, _ := unstructured.NestedMap(object.Object, "status", "nodes")
+	if got := slices.Sorted(maps.Keys(keys)); !slices.Equal(got, want) {
+		return fmt.Errorf("the Heartbeat has keys for %v, want %v", got, want)
+	}
+	return nil
 }
 
 // showHistory lists the history, and previews how it would restore an entry.
 func (d *demo) showHistory(ctx context.Context) error {
-	printStep("Ask the cluster what was removed")
-	undo := []string{"undo", "--since", "1h", "--node", deletedNodes[0], "--namespace", policyNamespace, "--dry-run"}
+	printLine("The agents record these removals in the cluster, in batches, so that you can review them and restore an entry.")
+	// The next step kills agents, which would lose the records that they have not saved yet.
+	const wantRecords = 4*2 + 1 // an entry and an object for each of four deleted nodes, and one key in the Heartbeat
 	err := retry(ctx, "wait for the history", func() error {
-		_, err := d.cli.run(ctx, exitOK, undo...)
-		return err
+		removals, err := d.cluster.client.Resource(v1alpha1.Removals).List(ctx, metav1.ListOptions{})
+		if err != nil {
+			return err
+		}
+		var records int64
+		for _, removal := range removals.Items {
+			count, _, _ := unstructured.NestedInt64(removal.Object, "count")
+			records += count
+		}
+		if records < wantRecords {
+			return fmt.Errorf("got %d records, want %d", records, wantRecords)
+		}
+		return nil
 	})
 	if err != nil {
 		return err
@@ -208,96 +253,52 @@ func (d *demo) showHistory(ctx context.Context) error {
 	printLine("$ kubectl get removals")
 	printOutput(table)
 
-	output, err := d.cli.show(ctx, exitOK, undo...)
+	output, err := d.cli.show(ctx, exitOK,
+		"undo", "--since", "1h", "--node", deletedNodes[0], "--namespace", policyNamespace, "--dry-run", "--config", "unstale.yaml")
 	if err != nil {
 		return err
 	}
 	if !strings.Contains(output, "1 to restore") {
 		return fmt.Errorf("the history cannot restore the entry of %s", deletedNodes[0])
 	}
-	printCheck("the history can restore the entry of %s", deletedNodes[0])
+	printCheck("The history has all %d removals, and can restore the entry of %s.", wantRecords, deletedNodes[0])
 	return nil
 }
 
-// showGracefulShutdown deletes a Node and stops its agent with SIGTERM. It verifies that the agent leaves the
-// SweepReport and exits with code 0, and waits until the node's entry is removed.
-func (d *demo) showGracefulShutdown(ctx context.Context, monitor *safetyMonitor, node string) error {
-	printStep("Shut down %s gracefully", node)
-	printLine("Its Node is deleted and its agent receives SIGTERM. The owner removes its entry after the grace period (%s).", gracePeriod)
-
-	monitor.allowRemoval(node)
-	if err := d.cluster.deleteNode(ctx, node); err != nil {
-		return err
-	}
-	code, err := d.agents.stop(node, syscall.SIGTERM)
+// showNodeFailure kills the policy's owner and another agent, and deletes their Nodes. It verifies that a new owner removes
+// both entries, and that no entry of a live node has been lost since the agents started.
+func (d *demo) showNodeFailure(ctx context.Context) error {
+	owner, err := d.cluster.waitForOwner(ctx)
 	if err != nil {
 		return err
 	}
-	if code != 0 {
-		return fmt.Errorf("the agent on %s exited with code %d", node, code)
-	}
+	other := slices.DeleteFunc(d.agents.nodes(), func(node string) bool { return node == owner || node == prunerNode })[0]
+	printLine("Cleanup must go on when an owner fails. The agents on %s, which owns the policy, and on %s get SIGKILL.", owner, other)
+	printLine("Their Nodes are deleted. The other agents first have to notice the failure, and then elect a new owner.")
 
-	report, err := d.cluster.getReport(ctx)
-	if err != nil {
-		return err
-	}
-	if _, ok := report.Nodes[node]; ok {
-		return fmt.Errorf("the agent on %s has exited, but the SweepReport still lists it", node)
-	}
-	printCheck("the agent left the SweepReport before it exited")
-	return d.cluster.waitForRemoval(ctx, node)
-}
-
-// showNodeFailure kills the agents on two nodes, and deletes both Nodes. The owner argument names the node whose agent
-// is elected to clean up the policy. showNodeFailure waits until both entries are removed, and verifies that another
-// agent has become the owner.
-func (d *demo) showNodeFailure(ctx context.Context, monitor *safetyMonitor, node, owner string) error {
-	printStep("Simulate a power failure on %s and on the owner, %s", node, owner)
-	printLine("Both agents receive SIGKILL and both Nodes are deleted. Gossip detects the failures in 10 to 20s.")
-	printLine("A new owner then waits for the grace period (%s) and removes both entries.", gracePeriod)
-
-	for _, name := range []string{node, owner} {
-		monitor.allowRemoval(name)
-		if _, err := d.agents.stop(name, syscall.SIGKILL); err != nil {
+	start := time.Now()
+	for _, node := range []string{other, owner} {
+		d.monitor.allowRemoval(node)
+		if _, err := d.agents.stop(node, syscall.SIGKILL); err != nil {
 			return err
 		}
-		if err := d.cluster.deleteNode(ctx, name); err != nil {
+		if err := d.cluster.deleteNode(ctx, node); err != nil {
 			return err
 		}
 	}
-	if err := d.cluster.waitForRemoval(ctx, node, owner); err != nil {
+	if err := d.cluster.waitForEntries(ctx, d.agents.nodes()); err != nil {
 		return err
 	}
-
-	// Only the policy's owner removes entries, so the agent that removed the old owner's entry is the new owner.
-	r, err := d.agents.findRemoval(owner)
+	remover, err := d.agents.findRemover(owner)
 	if err != nil {
 		return err
 	}
-	if r.agent == owner {
-		return fmt.Errorf("the agent on %s removed its own entry before it was killed", owner)
-	}
-	printCheck("the agent on %s took over", r.agent)
-	return nil
-}
+	printCheck("The agent on %s took over, and both entries were gone after %.0fs.", remover, time.Since(start).Seconds())
 
-// showResult verifies that the entries of the remaining nodes were never changed, and that no stale entry is left.
-func (d *demo) showResult(ctx context.Context, monitor *safetyMonitor, remaining []string) error {
-	printStep("Verify the result")
-	if err := d.cluster.printEntries(ctx); err != nil {
-		return err
-	}
-	if err := d.cluster.verifyEntries(ctx, remaining); err != nil {
-		return err
-	}
-	printCheck("only the entries of the two live nodes remain, with their original values")
-
-	versions, err := monitor.stop()
+	versions, err := d.monitor.stop()
 	if err != nil {
 		return err
 	}
-	printCheck("all %d updates of the policy kept the entries of live nodes", versions)
-
 	// The objects can have another owner than the policy, which may finish a little later.
 	err = retry(ctx, "wait for the deletion of stale objects", func() error {
 		_, err := d.cli.run(ctx, exitOK, planArgs...)
@@ -306,44 +307,25 @@ func (d *demo) showResult(ctx context.Context, monitor *safetyMonitor, remaining
 	if err != nil {
 		return err
 	}
-	printCheck("plan finds no entry or object to remove")
+	printCheck("Nothing stale is left, and all %d updates of the policy so far kept the entries of live nodes.", versions)
 	return nil
 }
 
-// showNewNodes replaces the three nodes that showCleanup has shut down.
+// showNewNodes replaces the three lost nodes, and asks one of the new agents who owns the policy.
 func (d *demo) showNewNodes(ctx context.Context) error {
-	printStep("Replace the three lost nodes")
-	if err := d.cluster.createNodes(ctx, newNodes); err != nil {
-		return err
+	printLine("New agents join the others on their own. Each serves a status page, and a debug endpoint with the same facts as JSON.")
+	// One at a time, because the pruner restarts its wait unless most Ready Nodes have an agent.
+	for _, node := range newNodes {
+		if err := d.cluster.createNodes(ctx, []string{node}); err != nil {
+			return err
+		}
+		if err := d.startAgentsOn(ctx, []string{node}); err != nil {
+			return err
+		}
 	}
 	if err := errors.Join(d.cluster.addEntries(ctx, newNodes), d.cluster.createTopologies(ctx, newNodes)); err != nil {
 		return err
 	}
-	if err := d.startAgentsOn(ctx, newNodes); err != nil {
-		return err
-	}
-	printCheck("the agents on %s have joined through gossip", strings.Join(newNodes, ", "))
-	return nil
-}
-
-// showKernelTables runs the steps that change kernel tables, or says why this machine cannot.
-func (d *demo) showKernelTables(ctx context.Context) error {
-	steps := []struct {
-		title       string
-		unavailable error
-		show        func(context.Context) error
-	}{
-		{"Restart a pod without an IP", d.network.ipsetErr, d.showReleasedIP},
-		{"Recover a hung connection", d.network.serviceErr, d.showDeadBackend},
-	}
-	for _, step := range steps {
-		printStep("%s", step.title)
-		if step.unavailable != nil {
-			printLine("Skipped: %v.", step.unavailable)
-			d.skipped++
-		} else if err := step.show(ctx); err != nil {
-			return err
-		}
-	}
-	return nil
+	printCheck("The agents on %s have joined.", strings.Join(newNodes, ", "))
+	return d.showDebugEndpoint(ctx)
 }
