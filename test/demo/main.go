@@ -85,7 +85,17 @@ func run(ctx context.Context, binary, screenshot string, keep bool) (err error) 
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, server.Close()) }()
+	process, err := os.FindProcess(server.PID())
+	if err != nil {
+		return errors.Join(err, server.Close())
+	}
+	defer func() {
+		// After its first minute, kube-apiserver 1.34 can take more than 15 seconds to shut down, and its data is discarded anyway.
+		hadCrashed := process.Kill() != nil
+		if closeErr := server.Close(); hadCrashed { // otherwise, Close complains about the kill
+			err = errors.Join(err, closeErr)
+		}
+	}()
 
 	dir, err := os.MkdirTemp("", "unstale-demo-")
 	if err != nil {
