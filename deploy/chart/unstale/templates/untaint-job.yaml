@@ -1,6 +1,9 @@
 {{- /*
 After an uninstall, no pruner is left to remove the out-of-service taint, so a post-delete hook removes it.
-The RBAC objects are hooks too, and are deleted when the Job succeeds.
+The RBAC objects are hooks too, and are deleted when the Job succeeds. If it fails, they stay until someone deletes them.
+
+The admission policies are gone by then, so the Job's token can patch any Node without restriction. The Job can run on a worker,
+and root on that worker can read the token while the pod runs.
 */}}
 {{- if kindIs "map" .Values.config.nodeRecovery }}
 {{- $name := printf "%s-untaint" (include "unstale.fullname" .) }}

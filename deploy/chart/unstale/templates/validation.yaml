@@ -28,7 +28,7 @@ schema and validate-job.yaml check the rest.
 {{- end }}
 {{- end }}
 
-{{- /* Each of the two policies for Nodes would deny what the other allows. */}}
+{{- /* The policy of such a target and the policy for node recovery's taint would each deny what the other allows. */}}
 {{- range $settings.entries }}
 {{- if and $settings.recovery $.Values.admissionPolicies.enabled (has .name $settings.enforced) (not .resource.group) (eq .patchedResource "nodes") }}
 {{- fail (print "target " .name " patches Nodes, which the admission policies cannot allow together with config.nodeRecovery; "

@@ -1,6 +1,7 @@
 {{/*
 Root on a node can steal the token of the agent that runs there. RBAC (see ../_rbac_helpers.tpl) decides which requests that
-token may send, and the policies in this folder restrict what its writes may contain. They do not restrict reads.
+token may send, and the policies in this folder restrict what its writes may contain. They do not restrict reads, or the creation of
+Events and of reviews. ../untaint-job.yaml has a token of its own during an uninstall, to which they do not apply either.
 
   nodes.yaml        tainting and deleting Nodes, for node recovery
   removals.yaml     creating and deleting Removals, which are the history of what the agents have removed
@@ -8,11 +9,11 @@ token may send, and the policies in this folder restrict what its writes may con
   entries.yaml      removing entries from the status or the metadata of a target's objects
   objects.yaml      deleting a target's objects
 
-A request must pass every validation of each policy that matches it. Each policy requires a token that is bound to a pod,
-because only such a token names its node. The variable callerNode holds that name, or is empty for any other token.
+A request must pass every validation of each policy that matches it. Each policy requires a token that names its node,
+as that of a pod does. The variable callerNode holds that name, or is empty for any other token.
 
-No policy depends on config.enforce or config.paused. Helm applies roles before policies, so a policy must already be in effect
-when an upgrade grants the writes that it restricts.
+No policy depends on config.enforce or config.paused. Helm applies roles before policies, so this lets a policy be in effect
+before a later upgrade grants the writes that it restricts. An upgrade that both adds and enforces a target leaves a short gap.
 */}}
 
 {{/* unstale.policyBinding renders the binding that puts the policy .name into effect. .root is the top-level context. */}}
@@ -67,7 +68,12 @@ false{{/* the target is invalid, which validate-job.yaml explains */}}
 {{/*
 unstale.cel.selectsObject takes an object target, and returns a CEL expression that is true if oldObject is in the
 target's namespace and matches its label selector. The syntax is that of k8s.io/apimachinery/pkg/labels. For the
-operators < and >, the expression requires only that the label exists.
+operators < and >, the expression requires only that the label exists. For example, the namespace ns and the selector "app=a,!b" yield:
+
+  request.namespace == "ns" &&
+  (oldObject.metadata.?labels[?"app"].hasValue() &&
+    oldObject.metadata.?labels[?"app"].value() in ["a"]) &&
+  !oldObject.metadata.?labels[?"b"].hasValue()
 */}}
 {{- define "unstale.cel.selectsObject" -}}
 {{- $requirements := regexFindAll `[^,(]+(\([^)]*\))?` (.labelSelector | default "" | trim) -1 -}}

@@ -14,8 +14,10 @@ unstale.dev/keep=true. A policy cannot tell which entries are stale, so the toke
 - In the metadata, it can remove the labels, annotations and finalizers that a target selects with its keys or its pattern.
 - In a list, it can reorder the entries, or replace one that it may remove with a copy of another.
 - It can rewrite metadata.managedFields.
+- If the resource's schema does not fix the type of the path, it can replace a map with a list of its keys.
 
-All targets of the resource count, whether or not they are enforced, except for those with reportOnly.
+All targets of the resource count, whether or not they are enforced, except for those with reportOnly. In a status, all
+their paths apply to every object that RBAC lets the token patch, even if a path's own target names another namespace.
 */}}
 {{- if .Values.admissionPolicies.enabled }}
 {{- $settings := include "unstale.settings" . | fromJson }}

@@ -2,19 +2,22 @@
 These two policies restrict what node recovery may do to Nodes. It runs in the pruners, which are the agents on the nodes that
 pruner.nodeLabels selects. The pruners have a ServiceAccount of their own, and node recovery gives the other agents no permission
 to write to a Node. Once nodeRecovery is enforced, RBAC lets a pruner patch Nodes, and also delete them if prune.after is set.
+pruner.nodeLabels must have keys that a kubelet cannot set, as it does by default, or root on a worker can get a pruner's token.
 
 Without these policies, a pruner's stolen token could cordon, relabel, taint or delete every Node, and so stop the whole cluster.
 
 With them, the token can still do the following:
 
 - It can add the taint node.kubernetes.io/out-of-service=unstale to a Node that is opted in and whose Ready condition is Unknown,
-  provided that taint.after is set. That includes control plane Nodes.
-- It can remove that taint from any Node.
-- It can delete a Node that is opted in and whose Ready condition is Unknown, unless that is a control plane or etcd Node.
+  provided that taint.after is set. That includes control plane Nodes. If taint.nodeSelector is set, it replaces the opt-in
+  label for the taint, and an empty selector matches every Node.
+- On any Node that has that taint, it can remove the taint or change its effect.
+- It can delete a Node that has the opt-in label and whose Ready condition is Unknown, unless that is a control plane or etcd Node.
+- It can rewrite metadata.managedFields and metadata.generateName of any Node.
 
-It can neither taint nor delete its own Node, or one with the annotation unstale.dev/keep=true, and it cannot opt a Node in.
+It cannot add the taint to its own Node or to one with the annotation unstale.dev/keep=true, and cannot delete those or opt a Node in.
 The policies do not check how long a Node has been Unknown, whether its machine is gone, or how many Nodes are affected.
-If the preset kubernetes is enforced, the token can also delete the Leases of Nodes (see objects.yaml), which can make them Unknown.
+If the preset kubernetes is enforced, any agent's token can also delete the Leases of Nodes (see objects.yaml), which can make them Unknown.
 */}}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- if and .Values.admissionPolicies.enabled $settings.recovery }}

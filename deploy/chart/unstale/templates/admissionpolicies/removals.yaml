@@ -1,14 +1,15 @@
 {{- /*
 These two policies protect the history. It consists of Removals, in which agents save what they have removed, so that
 "unstale undo" can restore it. Once anything other than a kernel table is enforced, RBAC lets agents create, list and delete
-Removals, but never change one. Agents delete old Removals to limit the size of the history.
+Removals, but never change one. Agents delete old Removals to limit the size of the history. While they are paused, they can only create them.
 
 Without these policies, a stolen token could create a Removal in the name of another node, erase the history of another release,
 or create Removals that the agents never delete, because they have a finalizer or hide their size.
 
 With them, the token can still do the following:
 
-- It can create any number of Removals for this release, with forged records, as long as each one names the token's own node.
+- It can create any number of Removals for this release, as long as their field agent names the token's own node. It can forge
+  the records in them, which an administrator who runs "unstale undo" is then asked to restore.
 - It can delete every Removal of this release, whichever node created it.
 - It can read the Removals of all releases.
 */}}
