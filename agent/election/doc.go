@@ -18,8 +18,8 @@
 //
 //	start ──minAge 90s──> can be elected ──SettleTime 3s──> first check ──passes──> owns resources
 //	                            ^                               │                        │ a check every 30s
-//	                            │                               │ fails twice            │ fails twice, or
-//	                            │                               v                        │ is in a minority
+//	                            │                               │ fails twice, or        │ fails twice, or
+//	                            │                               v is in a minority       │ is in a minority
 //	                            └──────a check passes────── ineligible <─────────────────┘
 //	                                                        a check after each backoff
 //
@@ -28,7 +28,7 @@
 //
 // Once elected, it waits for SettleTime. Members join and leave in bursts, and an agent that is elected only for a moment
 // should not list all Nodes. For the same reason, one that drops out keeps its Node watch for SettleTime. A standby does
-// not wait, because a rolling update is about to stop the agent that it replaces.
+// not wait, because a rolling update stops the next agent as soon as this one is ready.
 //
 // It then has to pass a check, so that an agent that cannot reach the API server, or most other agents, never starts to
 // work. It repeats the check twice per grace period, between minCheckInterval (10s) and maxCheckInterval (1m), so that
@@ -40,12 +40,15 @@
 //
 // An ineligible agent doubles the time between its checks, from retryInterval up to slowInterval (30s, or one second per
 // agent if that is more), so that all agents together send about one check per second to an API server that is in trouble.
-// The backoff is forgotten only after three times maxCheckInterval without a failure, which dampens a flapping connection.
-// An agent that is not elected runs no checks, and reloads an outdated roster once per slowInterval.
+// Each agent shortens these times by up to half, so that the agents do not retry together. The backoff is forgotten only
+// after three times maxCheckInterval without a failure, which dampens a flapping connection. An eligible agent that is
+// neither elected nor a standby runs no checks, and reloads an outdated roster once per slowInterval.
 //
 // Two more waits delay only what an elected agent reports. It calls another agent unreachable after unreachableAfter (2m),
-// because a failed node stays in the roster for a while. And the first agent of an installation waits for startupSpread
-// (30s) before it concludes that it is the only one.
+// because a failed node stays in the roster for a while. If it has never met another agent, it does so at once. And the
+// first agent of an installation waits for startupSpread (30s) before it concludes that it is the only one, or for
+// unreachableAfter if other pods are starting.
 //
-// All these waits are measured in steps of busyTick (0.5s). An agent to which none applies wakes up only every idleTick (10s).
+// An agent that runs checks measures these waits in steps of busyTick (0.5s). The others usually wake up only every
+// idleTick (10s), or when the members change.
 package election

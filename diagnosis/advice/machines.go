@@ -20,7 +20,7 @@ func untaint(f *facts) *stuck.Step {
 		Action:      stuck.Untaint,
 		Instruction: "The Node is Ready, but Kubernetes never removes the out-of-service taint. If the machine is back for good, remove it:",
 		Args:        []string{"taint", "node", f.Name, corev1.TaintNodeOutOfService + "-"},
-		Expect:      "Pods can then be scheduled onto the Node again.",
+		Expect:      "The taint then no longer keeps pods off the Node.",
 	}
 }
 

@@ -92,8 +92,8 @@ func firstStep(rules []rule, f *facts) *stuck.Step {
 func readEverything() *stuck.Step {
 	return &stuck.Step{
 		Action: stuck.ReadEverything,
-		Instruction: "Run this command for the whole cluster, without --namespace or --selector, and with permission to list all pods and storage " +
-			"objects. The next step depends on whether any others are left on this node.",
+		Instruction: "Run unstale why again for the whole cluster, without --namespace or --selector, and with permission to list all pods and storage " +
+			"objects. The next step depends on whether more of them are left on this node.",
 	}
 }
 

@@ -85,7 +85,7 @@ func (a *AgentSource) Refresh(ctx context.Context) error {
 	a.agents = agents
 
 	if err != nil {
-		return fmt.Errorf("there is no current report from the agents, so the machines of deleted Nodes might still be running: %w", err)
+		return fmt.Errorf("a report from the agents is outdated or unreadable, so the machines of deleted Nodes might still be running: %w", err)
 	}
 	return nil
 }

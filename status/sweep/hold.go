@@ -13,7 +13,8 @@ import (
 // A hold delays removals when too much looks stale at once, because the cause may be a mistake, such as Nodes that were
 // deleted while their machines still run. It starts when a target's maxStale is exceeded, either by the share of stale items
 // under one key, or by the share of Nodes that the cluster has lost within HoldDuration. An agent then waits until
-// HoldDuration after each Node's deletion. A Plan does not wait: it lists the cause in OverLimit, for the user to review.
+// HoldDuration after each Node's deletion or, if that time is unknown, after it first found the item stale. A Plan does not
+// wait. It lists the cause in OverLimit for the user to review, and leaves those items out if SkipOverLimit is set.
 
 const (
 	// HoldDuration is how long removals wait if a resource exceeds maxStale. It gives an operator time to notice that

@@ -110,7 +110,7 @@ func (e *execution) startAllGracePeriods(ctx context.Context) {
 		return
 	}
 	startForKey := func(r *run, stale []*item) {
-		// inspect provides a temporary state, but the grace periods must persist until removeApproved runs.
+		// inspectEachKey provides a temporary state, but the grace periods must persist until removeApproved runs.
 		r.state = e.stateFor(r.key)
 		stale = r.filterApproved(stale)
 		r.updateCandidates(stale)

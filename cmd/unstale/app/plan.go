@@ -157,7 +157,7 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 		}
 	}
 	if paused := pausedReports(c.freshReports()); len(paused) > 0 && !c.cfg.Paused {
-		c.addWarning(fmt.Errorf("agents of SweepReport %s are paused, so someone may have stopped removals on purpose; their pause does not stop this sweep",
+		c.addWarning(fmt.Errorf("agents of SweepReport %s are paused, so someone may have stopped removals on purpose; their pause does not stop a sweep",
 			strings.Join(paused, ", ")))
 	}
 	if c.cfg.Paused {

@@ -85,7 +85,7 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 		held = append(held, cmp.Or(configFlagOf(reports[0]), "--config=FILE"))
 	}
 	if len(held) > 0 {
-		summary.Hints = append(summary.Hints, printer.Hint{Description: "Review the removals that are on hold", Command: o.suggestCommand(cmd, "sweep", held...)})
+		summary.Hints = append(summary.Hints, printer.Hint{Description: "Review and approve the removals that are on hold", Command: o.suggestCommand(cmd, "sweep", held...)})
 	}
 	if node := advice.NodeWithoutAgent(summary.Report, summary.Reason); node != "" {
 		summary.Hints = append(summary.Hints, printer.Hint{Description: "Check the node of a missing agent", Command: o.suggestCommand(cmd, "why", node)})

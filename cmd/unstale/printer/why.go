@@ -256,7 +256,7 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 		}
 		locations[g] = append(locations[g], location)
 	}
-	writeList(out, "A sweep can remove these once the Node is deleted:", inUse)
+	writeList(out, "These become stale once the Node is deleted:", inUse)
 	for _, g := range groups {
 		if withAdvice && g.advice != "" {
 			locations[g] = append(locations[g], g.advice)
