@@ -45,8 +45,8 @@ func (c *Kernel) Targets(modes map[string]status.Mode, goos string) []scrub.Targ
 	return targets
 }
 
-// TableNames returns the names of the configured ipsets and BPF maps. c may be nil.
-func (c *Kernel) TableNames() (names []string) {
+// IPSetAndMapNames returns the names of the configured ipsets and BPF maps. c may be nil.
+func (c *Kernel) IPSetAndMapNames() (names []string) {
 	if c == nil {
 		return nil
 	}
@@ -65,7 +65,7 @@ func (c *Kernel) TargetNames(goos string) []string {
 	if c == nil {
 		return nil
 	}
-	names := c.TableNames()
+	names := c.IPSetAndMapNames()
 	linux := goos != "windows"
 	if linux && c.Conntrack.Enabled {
 		names = append(names, conntrack.TargetName, backend.TargetName)

@@ -52,7 +52,7 @@ type Preset struct {
 	Kernel *Kernel `json:"-"`
 }
 
-// TargetNames returns the names of the preset's entry and object targets. For its kernel tables, see Kernel.TableNames.
+// TargetNames returns the names of the preset's entry and object targets. For its kernel tables, see Kernel.IPSetAndMapNames.
 func (p *Preset) TargetNames() []string { return namesOf(p.Entries, p.Objects) }
 
 // Presets returns all presets, sorted by name. The caller may modify the result.
@@ -126,7 +126,7 @@ func addPresets(cfg *Config) field.ErrorList {
 			allErrs = append(allErrs, field.NotSupported(fldPath, name, presetNames()))
 			continue
 		}
-		cfg.presetTargets[name] = append(preset.TargetNames(), preset.Kernel.TableNames()...)
+		cfg.presetTargets[name] = append(preset.TargetNames(), preset.Kernel.IPSetAndMapNames()...)
 
 		for _, targets := range [][]status.Target{preset.Entries, preset.Objects} {
 			for j := range targets {

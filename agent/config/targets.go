@@ -33,7 +33,7 @@ func (c *Config) StatusTargets() []status.Target {
 // TargetNames returns the names of all entry, object, ipset and BPF map targets, including the targets of presets. If
 // node recovery is configured, the result also has the name of the node recovery target.
 func (c *Config) TargetNames() []string {
-	names := append(namesOf(c.Entries, c.Objects), c.Kernel.TableNames()...)
+	names := append(namesOf(c.Entries, c.Objects), c.Kernel.IPSetAndMapNames()...)
 	if c.NodeRecovery != nil {
 		names = append(names, v1alpha1.RecoveryTarget)
 	}

@@ -41,7 +41,7 @@ func chartPresets() map[string]chartPreset {
 	for _, source := range config.Presets() {
 		preset := chartPreset{Group: source.DetectionGroup, Entries: source.Entries, Objects: source.Objects}
 		if source.Kernel != nil {
-			preset.Tables = source.Kernel.TableNames()
+			preset.Tables = source.Kernel.IPSetAndMapNames()
 			preset.BPF = len(source.Kernel.BPFMaps) > 0
 		}
 		presets[source.Name] = preset

@@ -93,21 +93,21 @@ func (f *fixture) grant(rules ...kube.Rule) {
 	}
 }
 
-// TestPlanWithoutWatchPermission verifies that a user who cannot watch Nodes can plan a sweep, but not remove anything.
-func TestPlanWithoutWatchPermission(t *testing.T) {
+// TestInspectWithoutWatchPermission verifies that a user who cannot watch Nodes can inspect a target, but not remove anything.
+func TestInspectWithoutWatchPermission(t *testing.T) {
 	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "gone"), func(f *fixture) {
 		f.user = apiserver.Unique("user")
 		f.grant(status.Rules(&f.target)...)
 		f.grant(allowNodes("get", "list"))
 
-		// A Tracker that lists the Nodes once is enough for a plan.
+		// A Tracker that lists the Nodes once is enough for Inspect.
 		client := f.newClient()
 		tracker := liveness.NewTracker(client, f.clock)
 		tracker.Load(f.Context())
 		f.reconciler = must(NewReconciler(client, tracker, f.target, f.opts))
-		plan := Result{Report: f.reconciler.Inspect(f.Context())}
-		f.expectState(plan, status.OK)
-		f.expectFindings(plan, wantRemove("gone", verdict.NodeNotFound))
+		inspected := Result{Report: f.reconciler.Inspect(f.Context())}
+		f.expectState(inspected, status.OK)
+		f.expectFindings(inspected, wantRemove("gone", verdict.NodeNotFound))
 		f.expectRequests("WATCH nodes", 0)
 
 		// That single list does not justify a removal.

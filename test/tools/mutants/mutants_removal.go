@@ -111,7 +111,7 @@ var removalMutants = []mutant{
 		"status/liveness/list.go", "len(list.Items) == 0", "false"},
 	{"an incomplete list confirms nothing", sweep, "TestUnusableListRemovesNothing/500_on_the_second_page",
 		"status/liveness/list.go", `case "":`, "case page.Continue:"},
-	{"a list confirms nothing without a watch", sweep, "TestPlanWithoutWatchPermission",
+	{"a list confirms nothing without a watch", sweep, "TestInspectWithoutWatchPermission",
 		"status/liveness/list.go", "!t.downSince.IsZero() && !t.usableAt.IsZero()", "true"},
 	{"a list confirms only absent Nodes", sweep, "TestStalledWatchRemovesNoLiveItem/name",
 		"status/liveness/list.go", "t.setLocked(t.nodes, r, true)", ""},
