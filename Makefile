@@ -86,6 +86,7 @@ push: ## Build the image and upload it to a registry, without a container engine
 	@$(MAKE) --no-print-directory image
 	@rm -rf $(LAYOUT) && mkdir $(LAYOUT) && tar -xf $(ARCHIVE) -C $(LAYOUT)
 	@go run ./deploy/push "$(IMAGE)" $(LAYOUT)
+	@rm -r $(LAYOUT)
 
 # Equivalent to "helm package", but reproducible: files carry the commit date.
 chart: ## Package the Helm chart (bin/unstale-VERSION.tgz)

@@ -17,8 +17,7 @@ import (
 // wait. It lists the cause in OverLimit for the user to review, and leaves those items out if SkipOverLimit is set.
 
 const (
-	// HoldDuration is how long removals wait if a resource exceeds maxStale. It gives an operator time to notice that
-	// Nodes were deleted by mistake.
+	// HoldDuration is how long removals wait if maxStale is exceeded.
 	HoldDuration = time.Hour
 	// minHeld is the smallest number of stale items or deleted Nodes that can exceed maxStale, so that deleting a few
 	// nodes of a small cluster causes no delay.

@@ -31,7 +31,8 @@ cluster has more than one.
 
 The health is Healthy, Degraded or Unknown. It is Healthy only if every
 configured job was recently seen to work, including the kernel tables of each
-node. A pause makes it Degraded, but stale state does not.`,
+node. A pause makes it Degraded, and so does the hold after a mass deletion.
+Other stale state does not.`,
 		Example: `  unstale status
   unstale status --exit-code -o json`,
 		Args: cobra.MaximumNArgs(1),
