@@ -176,7 +176,7 @@ func taint(f *facts) *stuck.Step {
 		Instruction: rebooting(f) + "Bring the machine back, or make sure that it is powered off. If you taint a machine " +
 			"that is still running, its pods will run twice and can corrupt data. Once it is off:",
 		Args:        []string{"taint", "node", f.Name, outOfService},
-		Expect:      "Kubernetes then frees the pods and their volumes in about 30 seconds. Do not delete the Node yet, because that would make the volumes take 7 minutes.",
+		Expect:      "Kubernetes then frees the pods and their volumes in about 30 seconds. Do not delete the Node yet, because freeing the volumes would then take 7 minutes.",
 		CanLoseData: true,
 	}
 	if f.ShutDown {

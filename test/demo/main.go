@@ -145,7 +145,7 @@ func (d *demo) runSteps(ctx context.Context) (string, error) {
 		{"Stop an agent with SIGTERM", d.showClearOnStop, nil, "An agent that stops can clear its own key, while its Node still exists."},
 		{"Look up a removal, and preview its undo", d.showHistory, nil, "The cluster keeps a history, from which an entry can be restored."},
 		{"Cut the power of two nodes", d.showNodeFailure, nil, "When the agent in charge fails, another one takes over."},
-		{"Replace the three lost nodes", d.showNewNodes, nil, "New agents join the others, and a debug endpoint says who is in charge."},
+		{"Replace node-1, node-2 and node-3", d.showNewNodes, nil, "New agents join the others, and a debug endpoint says who is in charge."},
 		{"Remove a released IP from an ipset", d.showIPSet, d.network.ipsetErr, "The old IP of a restarted pod leaves an ipset."},
 		{"Remove a released IP from a BPF map", d.showBPFMap, d.network.bpfErr, "The IP of a finished pod leaves a BPF map."},
 		{"Reset a hung connection", d.showDeadBackend, d.network.serviceErr, "A connection to a dead Service backend is reset, so its client can reconnect."},
