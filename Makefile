@@ -80,7 +80,7 @@ image: licenses ## Build the amd64 and arm64 image without a container engine (b
 
 # The name and the login are checked first, because building the image takes minutes.
 push: ## Build the image and upload it to a registry, without a container engine (IMAGE=REGISTRY/unstale:dev)
-	@test "$(origin IMAGE)" != file || { echo "Name the image that you want to upload: make push IMAGE=REGISTRY/unstale:dev" >&2; exit 1; }
+	@test "$(origin IMAGE)" != file || { echo "Name the image on the command line of make: make push IMAGE=REGISTRY/unstale:dev" >&2; exit 1; }
 	@test/tools/preflight.sh go
 	@go run ./deploy/push "$(IMAGE)"
 	@$(MAKE) --no-print-directory image

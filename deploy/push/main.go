@@ -12,12 +12,19 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"regexp"
 
 	"github.com/google/go-containerregistry/pkg/authn"
 	"github.com/google/go-containerregistry/pkg/name"
 	"github.com/google/go-containerregistry/pkg/v1/layout"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
+)
+
+// These follow the OCI distribution specification. Package name checks only which characters occur.
+var (
+	validPath = regexp.MustCompile(`^[a-z0-9]+(([./_]|__|-+)[a-z0-9]+)*$`)
+	validTag  = regexp.MustCompile(`^\w[\w.-]*$`)
 )
 
 func main() {
@@ -33,6 +40,9 @@ func run(args []string) error {
 	}
 	// Without strict validation, a name that lacks a registry would be sent to Docker Hub.
 	tag, err := name.NewTag(args[0], name.StrictValidation)
+	if err == nil && (!validPath.MatchString(tag.RepositoryStr()) || !validTag.MatchString(tag.TagStr())) {
+		err = errors.New("its path or its tag has misplaced punctuation, such as a doubled slash")
+	}
 	if err != nil {
 		return fmt.Errorf("%q is not a complete image name: %w\n"+
 			"Set IMAGE to a registry's host, a lowercase path and a tag, such as registry.example.com/team/unstale:dev", args[0], err)

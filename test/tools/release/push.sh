@@ -54,6 +54,8 @@ image=${push#*IMAGE=}
 expect_error "no name" "make push" "Name the image"
 expect_error "the guide's placeholder" "$printed" "is not a complete image name"
 expect_error "a name without a registry" "make push IMAGE=team/unstale:dev" "is not a complete image name"
+expect_error "a doubled slash" "make push IMAGE=$registry/team//unstale:dev" "is not a complete image name"
+expect_error "a tag that starts with a dash" "make push IMAGE=$registry/unstale:-dev" "is not a complete image name"
 expect_error "an unreachable registry" "make push IMAGE=127.0.0.1:1/unstale:dev" "cannot connect to 127.0.0.1:1"
 expect_error "no login" "$push" "$registry refused the upload"
 mkdir "$DOCKER_CONFIG"
