@@ -108,7 +108,7 @@ func (c *cluster) scanHints(result *scan.Result, wide bool) (hints []printer.Hin
 		hints = append(hints, c.newHint("Review a guess", "why", name))
 	}
 	if len(hints) == 0 { // why finds a name in fields that discovery does not look at
-		hints = append(hints, c.newHint("Search for the name of a deleted node", "why", "NAME"))
+		hints = append(hints, c.newHint("Search for the name of a lost node", "why", "NAME"))
 	}
 	return hints
 }
