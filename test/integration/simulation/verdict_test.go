@@ -19,6 +19,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -337,10 +338,17 @@ func TestVerdict(t *testing.T) {
 		}},
 		"a short API outage": {want: v1alpha1.OK, run: func(f *fixture) {
 			f.startScrubbing(3)
+			// The report cannot be written during the outage, so only gossip shows what the agents say meanwhile.
+			observer := f.join("observer", nil)
+			tablesWork := func() error {
+				member, ok := observer.Member("node-0")
+				return compare("node-0 is a member, and reports no failure", ok && member.Kernel != gossip.KernelFailing, true)
+			}
+			f.eventually(time.Minute, tablesWork)
 			f.setDown(true)
-			f.advance(15 * time.Second)
+			f.consistently(15*time.Second, tablesWork)
 			f.setDown(false)
-			f.consistently(2*time.Minute, func() error { return compare("nodes", f.report.Status.NodesByState(), nil) })
+			f.consistently(2*time.Minute, tablesWork, func() error { return compare("nodes", f.report.Status.NodesByState(), nil) })
 		}},
 		"Report mode": {want: v1alpha1.OK, output: "Kernel tables: pods (Report)\n", run: func(f *fixture) {
 			f.extraConfig = ghost + "enforce: []\n"
