@@ -69,8 +69,9 @@ func TestWhyDuringIncident(t *testing.T) {
 
 		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"nodes": {"silent": {"missing": true}}}}`)
 		framework.Equal(t, step("silent").Action, stuck.Taint)
+		// Another agent wrote this heartbeat, so only its age keeps it from vouching for the silent one.
 		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
-			`{"status": {"lastHeartbeatTime": "2020-01-01T00:00:00Z", "nodes": {"silent": {"missing": false}}}}`)
+			`{"status": {"reporter": "ready-0", "lastHeartbeatTime": "2020-01-01T00:00:00Z", "nodes": {"silent": {"missing": false}}}}`)
 		framework.Equal(t, step("silent").Action, stuck.Taint)
 
 		localVolume("of-running", "running")
