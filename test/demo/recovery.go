@@ -139,7 +139,7 @@ func (d *demo) showRecovery(ctx context.Context) error {
 	if event := <-watcher.ResultChan(); event.Type != watch.Deleted {
 		return fmt.Errorf("got the event %v for Node %s, want its deletion", event, deadNode)
 	}
-	printCheck("%.0fs after the VirtualMachine was deleted, it deleted the Node too.", time.Since(start).Seconds())
+	printCheck("After %.0fs in all, the agent deleted the Node.", time.Since(start).Seconds())
 	return nil
 }
 
