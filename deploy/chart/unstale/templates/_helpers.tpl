@@ -129,63 +129,146 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- define "unstale.settings" -}}
 {{- $config := include "unstale.config" . | fromYaml -}}
 {{- $presets := .Files.Get "files/presets.yaml" | fromYaml -}}
-{{- $settings := dict "config" $config "report" (dig "name" "unstale" $config.report) "recovery" (kindIs "map" $config.nodeRecovery) -}}
-{{- $_ := set $settings "kernel" (kindIs "map" $config.kernel) -}}
-{{- $_ := set $settings "bpf" (not (empty ($config.kernel).bpfMaps)) -}}
-{{- /* A custom target replaces a preset target of the same name. */ -}}
-{{- $customNames := list -}}
-{{- $customTables := concat (($config.kernel).ipsets | default list) (($config.kernel).bpfMaps | default list) | default list -}}
-{{- range concat ($config.entries | default list) ($config.objects | default list) $customTables -}}
-{{- $customNames = append $customNames .name -}}
+{{- $targets := include "unstale.targets" (dict "config" $config "presets" $presets) | fromJson -}}
+{{- $tables := include "unstale.tables" (dict "config" $config "presets" $presets) | fromJson -}}
+{{- $enforcement := include "unstale.enforcement" (dict "config" $config "presets" $presets "targets" $targets "tables" $tables.names) | fromJson -}}
+{{- toJson (dict
+  "config" $config
+  "entries" $targets.entries
+  "objects" $targets.objects
+  "tables" $tables.names
+  "choices" $enforcement.choices
+  "enforced" $enforcement.enforced
+  "report" (dig "name" "unstale" $config.report)
+  "writesAPI" $enforcement.writesAPI
+  "kernel" $tables.kernel
+  "bpf" $tables.bpf
+  "recovery" (kindIs "map" $config.nodeRecovery)) -}}
 {{- end -}}
+
+{{/*
+unstale.customNames takes the agent configuration, and returns a JSON list of the names of the targets and tables that the user
+has defined. Each of them replaces a preset's target or table of the same name.
+*/}}
+{{- define "unstale.customNames" -}}
+{{- $names := list -}}
+{{- range $definitions := list .entries .objects (.kernel).ipsets (.kernel).bpfMaps -}}
+  {{- range $definitions -}}
+    {{- $names = append $names .name -}}
+  {{- end -}}
+{{- end -}}
+{{- toJson $names -}}
+{{- end -}}
+
+{{/*
+unstale.targets returns a JSON object with the fields entries and objects of unstale.settings. Like the next two helpers, it takes
+the agent configuration as .config, and the definitions of all presets as .presets.
+*/}}
+{{- define "unstale.targets" -}}
+{{- $customNames := include "unstale.customNames" .config | fromJsonArray -}}
+{{- $targetsByKind := dict -}}
 {{- range $kind := list "entries" "objects" -}}
-{{- $targets := list -}}
-{{- range $config.presets -}}
-{{- range (index $presets . $kind | default list) -}}
-{{- if not (has .name $customNames) }}{{ $targets = append $targets . }}{{ end -}}
+  {{- $fromPresets := list -}}
+  {{- range $preset := $.config.presets -}}
+    {{- range $target := index $.presets $preset $kind -}}
+      {{- if not (has $target.name $customNames) -}}
+        {{- $fromPresets = append $fromPresets $target -}}
+      {{- end -}}
+    {{- end -}}
+  {{- end -}}
+
+  {{- /* The defaults go into a copy, so that they do not appear in the configuration. */ -}}
+  {{- $targets := concat (uniq $fromPresets) (index $.config $kind | default list) | deepCopy | default list -}}
+  {{- range $target := $targets -}}
+    {{- $_ := set $target "reportOnly" ($target.reportOnly | default false) -}}
+    {{- $_ := set $target "namespace" ($target.namespace | default "") -}}
+    {{- range $target.paths -}}
+      {{- $subresource := ternary "/status" "" (hasPrefix "status" .path) -}}
+      {{- $_ := set $target "patchedResource" (print $target.resource.resource $subresource) -}}
+    {{- end -}}
+  {{- end -}}
+  {{- $_ := set $targetsByKind $kind $targets -}}
 {{- end -}}
-{{- end -}}
-{{- $targets = concat (uniq $targets) (index $config $kind | default list) | deepCopy | default list -}}
-{{- range $target := $targets -}}
-{{- $_ := set . "reportOnly" (.reportOnly | default false) -}}
-{{- $_ := set . "namespace" (.namespace | default "") -}}
-{{- range .paths -}}
-{{- $_ := set $target "patchedResource" (printf "%s%s" $target.resource.resource (ternary "/status" "" (hasPrefix "status" .path))) -}}
-{{- end -}}
-{{- end -}}
-{{- $_ := set $settings $kind $targets -}}
+{{- toJson $targetsByKind -}}
 {{- end -}}
 
-{{- $kernel := $config.kernel | default dict -}}
-{{- $tables := list -}}
-{{- range $config.presets -}}
-{{- $preset := index $presets . -}}
-{{- if $preset.tables }}{{ $_ := set $settings "kernel" true }}{{ end -}}
-{{- if $preset.bpf }}{{ $_ := set $settings "bpf" true }}{{ end -}}
-{{- range $preset.tables }}{{ if not (has . $customNames) }}{{ $tables = append $tables . }}{{ end }}{{ end -}}
+{{/* unstale.tables returns a JSON object with the names of the kernel tables, and the fields kernel and bpf of unstale.settings. */}}
+{{- define "unstale.tables" -}}
+{{- $customNames := include "unstale.customNames" .config | fromJsonArray -}}
+{{- $kernel := .config.kernel | default dict -}}
+{{- $scrubs := kindIs "map" .config.kernel -}}
+{{- $needsBPF := not (empty $kernel.bpfMaps) -}}
+{{- $names := list -}}
+{{- range .config.presets -}}
+  {{- $preset := index $.presets . -}}
+  {{- if $preset.tables }}{{ $scrubs = true }}{{ end -}}
+  {{- if $preset.bpf }}{{ $needsBPF = true }}{{ end -}}
+  {{- range $name := $preset.tables -}}
+    {{- if not (has $name $customNames) -}}
+      {{- $names = append $names $name -}}
+    {{- end -}}
+  {{- end -}}
 {{- end -}}
-{{- range $customTables }}{{ $tables = append $tables .name }}{{ end -}}
-{{- if and $settings.kernel (dig "conntrack" "enabled" true $kernel) }}{{ $tables = concat $tables (list "conntrack" "service-backends") }}{{ end -}}
-{{- if $kernel.hostLocalNetworks }}{{ $tables = append $tables "host-local" }}{{ end -}}
-{{- if and $settings.kernel (dig "hns" "enabled" true $kernel) }}{{ $tables = concat $tables (list "hns" "hns-sets") }}{{ end -}}
-{{- $_ := set $settings "tables" $tables -}}
+{{- range concat ($kernel.ipsets | default list) ($kernel.bpfMaps | default list) -}}
+  {{- $names = append $names .name -}}
+{{- end -}}
 
-{{- $enforceable := $tables -}}
-{{- range concat $settings.entries $settings.objects }}{{ if not .reportOnly }}{{ $enforceable = append $enforceable .name }}{{ end }}{{ end -}}
-{{- if $settings.recovery }}{{ $enforceable = append $enforceable "nodeRecovery" }}{{ end -}}
+{{- /* The remaining tables are built in. */ -}}
+{{- if and $scrubs (dig "conntrack" "enabled" true $kernel) -}}
+  {{- $names = concat $names (list "conntrack" "service-backends") -}}
+{{- end -}}
+{{- if $kernel.hostLocalNetworks -}}
+  {{- $names = append $names "host-local" -}}
+{{- end -}}
+{{- if and $scrubs (dig "hns" "enabled" true $kernel) -}}
+  {{- $names = concat $names (list "hns" "hns-sets") -}}
+{{- end -}}
+{{- toJson (dict "names" $names "kernel" $scrubs "bpf" $needsBPF) -}}
+{{- end -}}
+
+{{/*
+unstale.enforcement returns a JSON object with the fields choices, enforced and writesAPI of unstale.settings. It also takes the
+result of unstale.targets as .targets, and the names of the kernel tables as .tables.
+*/}}
+{{- define "unstale.enforcement" -}}
+{{- $enforceable := .tables -}}
+{{- range $target := concat .targets.entries .targets.objects -}}
+  {{- if not $target.reportOnly -}}
+    {{- $enforceable = append $enforceable $target.name -}}
+  {{- end -}}
+{{- end -}}
+{{- if kindIs "map" .config.nodeRecovery -}}
+  {{- $enforceable = append $enforceable "nodeRecovery" -}}
+{{- end -}}
+
+{{- /* An item of config.enforce is "*", the name of one target, or the name of a preset. */ -}}
 {{- $choices := dict "*" (without $enforceable "nodeRecovery" "hns-sets") -}}
-{{- range $enforceable }}{{ $_ := set $choices . (list .) }}{{ end -}}
-{{- range $name := $config.presets -}}
-{{- $preset := index $presets $name -}}
-{{- $names := $preset.tables | default list -}}
-{{- range concat ($preset.entries | default list) ($preset.objects | default list) }}{{ $names = append $names .name }}{{ end -}}
-{{- range $names }}{{ if has . $enforceable }}{{ $_ := set $choices $name (append (index $choices $name | default list) .) }}{{ end }}{{ end -}}
+{{- range $name := $enforceable -}}
+  {{- $_ := set $choices $name (list $name) -}}
 {{- end -}}
+{{- range $presetName := .config.presets -}}
+  {{- $preset := index $.presets $presetName -}}
+  {{- $names := $preset.tables | default list -}}
+  {{- range concat ($preset.entries | default list) ($preset.objects | default list) -}}
+    {{- $names = append $names .name -}}
+  {{- end -}}
+  {{- range $name := $names -}}
+    {{- if has $name $enforceable -}}
+      {{- $_ := set $choices $presetName (append (index $choices $presetName | default list) $name) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+
 {{- $enforced := list -}}
-{{- range $config.enforce }}{{ range index $choices . }}{{ $enforced = append $enforced . }}{{ end }}{{ end -}}
-{{- range $enforced }}{{ if not (has . $tables) }}{{ $_ := set $settings "writesAPI" true }}{{ end }}{{ end -}}
-{{- $_ := set $settings "choices" $choices -}}
-{{- set $settings "enforced" (ternary list $enforced (not (empty $config.paused))) | toJson -}}
+{{- $writesAPI := false -}}
+{{- range $item := .config.enforce -}}
+  {{- range $name := index $choices $item -}}
+    {{- $enforced = append $enforced $name -}}
+    {{- if not (has $name $.tables) }}{{ $writesAPI = true }}{{ end -}}
+  {{- end -}}
+{{- end -}}
+{{- if .config.paused }}{{ $enforced = list }}{{ end -}}
+{{- toJson (dict "choices" $choices "enforced" $enforced "writesAPI" $writesAPI) -}}
 {{- end -}}
 
 {{/* unstale.agentUsers returns the user names of the agents and pruners as a CEL list. */}}
