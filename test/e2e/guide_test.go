@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -198,9 +199,10 @@ func TestInstallationGuide(t *testing.T) {
 	r.run(r.blocks(undoGuide, "Restore from a log")[0].Text)
 	expect(hasKeys("gone"))
 
-	// The upgrade to a new version also resumes removals, so the restored key needs protection.
+	// The upgrade to a new version also resumes removals, so the restored key needs protection. It enables node recovery too.
 	r.run("kubectl annotate widget a unstale.dev/keep=true")
-	r.editValues("  paused: true\n", "")
+	r.editValues("  paused: true\n", "  nodeRecovery: {confirm: Label, taint: {after: 5s, nodeSelector: {}}}\n")
+	r.editValues("enforce: [widgets]", "enforce: [widgets, nodeRecovery]")
 	oldPods := c.agentPods(t)
 	r.editValues("image:\n", "image:\n  tag: next\n")
 	for _, block := range r.blocks(operationsGuide, "Upgrade unstale") {
@@ -216,8 +218,20 @@ func TestInstallationGuide(t *testing.T) {
 	})
 	r.waitForMode(v1alpha1.Enforce)
 
+	// The uninstallation must remove the taint from the Node, which is still dead, and the stopping pruner must not add it again.
+	waitFor(t, "the pruner to taint the dead Node", func() error {
+		if len(c.unstaleTaints(t, dead.name())) == 0 {
+			return errors.New("the Node has no taint of unstale")
+		}
+		return nil
+	})
 	r.run(uninstall)
 	framework.Equal(t, c.Exists(t, apiserver.Namespaces, "", "unstale"), false)
+	for _, m := range c.machines {
+		if taints := c.unstaleTaints(t, m.name()); len(taints) > 0 {
+			t.Errorf("%s still has the taints %v", m.name(), taints)
+		}
+	}
 	expect(hasKeys("gone"))
 
 	// The history has outlived the agents and their ConfigMap.

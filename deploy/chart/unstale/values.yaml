@@ -66,7 +66,7 @@ updateStrategy:
 # If unset, the DaemonSets are system-node-critical, and the Deployment has no priority class. For a system class, the chart
 # adds a ResourceQuota without limits, which GKE requires.
 # priorityClassName: ""
-# The Deployment and the hooks use only the tolerations that have a key, so that they are not scheduled on failed nodes.
+# The Deployment and the validation Job use only the tolerations that have a key, so that they are not scheduled on failed nodes.
 tolerations: [{operator: Exists}]
 # A node without an agent is not protected by gossip membership if its Node is deleted by mistake.
 nodeSelector: {}

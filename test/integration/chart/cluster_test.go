@@ -71,7 +71,7 @@ func installChart(t testing.TB, server *apiserver.Server, values string) *cluste
 	c.installCRDs(t)
 	createNamespaces(t, server, "unstale", "kube-node-lease", "trivy-system", "rook-ceph", "here", "elsewhere")
 	for _, obj := range c.objects {
-		if _, isHook := obj.GetAnnotations()["helm.sh/hook"]; isHook {
+		if isHook(obj) {
 			continue // hooks are not part of an installed release
 		}
 		c.Apply(t, "unstale", toYAML(t, obj.Object))

@@ -4,14 +4,12 @@ package chart
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -20,10 +18,7 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-var (
-	secrets = schema.GroupVersionResource{Version: "v1", Resource: "secrets"}
-	jobs    = schema.GroupVersionResource{Group: "batch", Version: "v1", Resource: "jobs"}
-)
+var secrets = schema.GroupVersionResource{Version: "v1", Resource: "secrets"}
 
 // installPrerequisites creates the CRDs and namespaces that the chart expects with allFeaturesValues.
 func installPrerequisites(t *testing.T, s *apiserver.Server) {
@@ -48,7 +43,7 @@ func runHelm(t *testing.T, s *apiserver.Server, namespace string, args ...string
 }
 
 // TestInstall covers the release lifecycle. A second release is rejected, an upgrade keeps the gossip key, and an
-// uninstall removes all objects and the out-of-service taint.
+// uninstall removes all objects.
 func TestInstall(t *testing.T) {
 	s := apiserver.Start(t, "--allow-privileged") // required for HostProcess containers
 	installPrerequisites(t, s)
@@ -103,17 +98,10 @@ func TestInstall(t *testing.T) {
 		t.Errorf("the notes mention untaint while node recovery is enforced:\n%s", enforceNotes)
 	}
 	pauseNotes := runHelmScript(t, s, findHelmCommand(t, enforceNotes, "paused=true"))
-	assertUntaints(t, s, s.Kubeconfig, findCLIArgs(t, pauseNotes, "untaint"))
+	assertUntaints(t, s, findCLIArgs(t, pauseNotes, "untaint"))
 	runCLI(t, s.Kubeconfig, append(findCLIArgs(t, enforceNotes, "sweep"), "--yes")...)
 
-	// Uninstall in the background, because Helm waits for the Job of the post-delete hook.
-	helmDone := make(chan error)
-	go func() {
-		_, err := runHelm(t, s, "unstale", "uninstall", "unstale")
-		helmDone <- err
-	}()
-	runUntaintJob(t, s, helmDone)
-	if err := <-helmDone; err != nil {
+	if _, err := runHelm(t, s, "unstale", "uninstall", "unstale"); err != nil {
 		t.Fatal(err)
 	}
 	if remaining := listLabeled(t, s, "app.kubernetes.io/instance=unstale"); len(remaining) > 0 {
@@ -121,47 +109,14 @@ func TestInstall(t *testing.T) {
 	}
 }
 
-// runUntaintJob stands in for the Job controller and the pod of the post-delete hook. It untaints a Node with the hook's
-// service account, and marks the Job as complete. helmDone receives the result of "helm uninstall".
-func runUntaintJob(t *testing.T, s *apiserver.Server, helmDone <-chan error) {
-	t.Helper()
-	const name = "unstale-untaint"
-	apiserver.Eventually(t, "the hook's Job", func() error {
-		select {
-		case err := <-helmDone:
-			t.Fatalf("Helm exited without creating the Job: %v", err)
-		default:
-		}
-		if !s.Exists(t, jobs, "unstale", name) {
-			return errors.New("the Job does not exist")
-		}
-		return nil
-	})
-
-	// Do the pod's work: remove the taint from a Node, using only the hook's permissions.
-	s.WaitForNodeAccess(t, "system:serviceaccount:unstale:"+name, "patch")
-	containers, _, _ := unstructured.NestedSlice(s.Get(t, jobs, "unstale", name).Object, "spec", "template", "spec", "containers")
-	args, _, _ := unstructured.NestedStringSlice(containers[0].(map[string]any), "args")
-	assertUntaints(t, s, apiserver.WriteKubeconfig(t, s.Token(t, "unstale", name, nil)), args)
-
-	// Do the Job controller's work, so that Helm can finish.
-	now := time.Now().UTC().Format(time.RFC3339)
-	conditions := `{"type":"Complete","status":"True"}`
-	if s.Version(t).Minor() > 30 { // Kubernetes 1.30 rejects this condition on a Job without a success policy
-		conditions = `{"type":"SuccessCriteriaMet","status":"True"},` + conditions
-	}
-	s.PatchStatus(t, jobs, "unstale", name,
-		fmt.Sprintf(`{"status":{"startTime":%[1]q,"completionTime":%[1]q,"succeeded":1,"conditions":[%[2]s]}}`, now, conditions))
-}
-
 // assertUntaints verifies that the unstale command with the given arguments removes the taint of node recovery.
-func assertUntaints(t *testing.T, s *apiserver.Server, kubeconfig string, args []string) {
+func assertUntaints(t *testing.T, s *apiserver.Server, args []string) {
 	t.Helper()
 	node := apiserver.Unique("tainted")
 	s.CreateNode(t, node, nil)
 	s.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+node+
 		"}\nspec: {taints: [{key: node.kubernetes.io/out-of-service, value: unstale, effect: NoExecute}]}\n")
-	runCLI(t, kubeconfig, args...)
+	runCLI(t, s.Kubeconfig, args...)
 	taints, _, _ := unstructured.NestedSlice(s.Get(t, apiserver.Nodes, "", node).Object, "spec", "taints")
 	if strings.Contains(fmt.Sprint(taints), "out-of-service") {
 		t.Fatalf("unstale %v left the taints %v", args, taints)

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	admissionv1 "k8s.io/api/admissionregistration/v1"
 	authorizationv1 "k8s.io/api/authorization/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -209,6 +210,86 @@ config:
 	} {
 		request.waitUntilForbidden(t, token, deniedByPolicy)
 	}
+}
+
+// TestEveryWriteHasAPolicy verifies that the chart lets no ServiceAccount change anything unless an admission policy restricts
+// that request. The only exceptions are Events, and reviews, which store nothing.
+func TestEveryWriteHasAPolicy(t *testing.T) {
+	values := "windows: {enabled: true}\nconfig:\n  presets: [" + strings.Join(allPresetNames(), ", ") + "]\n" + allTargetKindsConfig
+	objects := renderObjects(t, values+enforceEverything)
+
+	var checked []string
+	for _, obj := range objects {
+		if !strings.HasSuffix(obj.GetKind(), "RoleBinding") {
+			continue
+		}
+		if isHook(obj) {
+			t.Errorf("the %s %s is a hook, so it can exist while the policies do not", obj.GetKind(), obj.GetName())
+		}
+		binding := convert[rbacv1.RoleBinding](t, obj) // a ClusterRoleBinding has the same fields
+		i := slices.IndexFunc(objects, func(role *unstructured.Unstructured) bool {
+			return role.GetKind() == binding.RoleRef.Kind && role.GetName() == binding.RoleRef.Name && role.GetNamespace() == binding.Namespace
+		})
+		if i < 0 {
+			t.Fatalf("%s binds a role that is not part of the chart", binding.Name)
+		}
+
+		for _, subject := range binding.Subjects {
+			user := "system:serviceaccount:" + subject.Namespace + ":" + subject.Name
+			restricted := restrictedRequests(t, objects, user)
+			for _, rule := range convert[rbacv1.Role](t, objects[i]).Rules {
+				rule.Verbs = without(rule.Verbs, "get", "list", "watch")
+				rule.Resources = without(rule.Resources, "events", "tokenreviews", "subjectaccessreviews")
+				writes := permissions{}
+				writes.add("", rule)
+				for write := range writes {
+					forAllNames := strings.Join(strings.Fields(write)[:2], " ")
+					if !restricted[write] && !restricted[forAllNames] {
+						t.Errorf("no policy restricts %s in %q", user, write)
+					}
+					checked = append(checked, forAllNames)
+				}
+			}
+		}
+	}
+	for _, write := range []string{
+		"nodes: patch", "nodes: delete", "removals.unstale.dev: create", "removals.unstale.dev: delete",
+		"sweepreports/status.unstale.dev: patch", "widgets/status.example.com: patch", "configmaps: delete",
+	} {
+		if !slices.Contains(checked, write) {
+			t.Errorf("the values do not grant %q, so the test does not cover it", write)
+		}
+	}
+}
+
+// restrictedRequests returns the requests of a user that match a policy which is bound, and can deny them.
+func restrictedRequests(t *testing.T, objects []*unstructured.Unstructured, user string) permissions {
+	t.Helper()
+	denies := map[string]bool{}
+	for _, binding := range objectsOfKind[admissionv1.ValidatingAdmissionPolicyBinding](t, objects, "ValidatingAdmissionPolicyBinding") {
+		denies[binding.Spec.PolicyName] = slices.Contains(binding.Spec.ValidationActions, admissionv1.Deny)
+	}
+	verbs := map[admissionv1.OperationType][]string{"CREATE": {"create"}, "UPDATE": {"update", "patch"}, "DELETE": {"delete"}}
+	skipsUser := func(condition admissionv1.MatchCondition) bool {
+		return !strings.Contains(condition.Expression, `"`+user+`"`)
+	}
+
+	restricted := permissions{}
+	for _, policy := range objectsOfKind[admissionv1.ValidatingAdmissionPolicy](t, objects, "ValidatingAdmissionPolicy") {
+		if !denies[policy.Name] || slices.ContainsFunc(policy.Spec.MatchConditions, skipsUser) {
+			continue
+		}
+		for _, r := range policy.Spec.MatchConstraints.ResourceRules {
+			for _, operation := range r.Operations {
+				restricted.add("", rbacv1.PolicyRule{Verbs: verbs[operation], APIGroups: r.APIGroups, Resources: r.Resources, ResourceNames: r.ResourceNames})
+			}
+		}
+	}
+	return restricted
+}
+
+func without(items []string, unwanted ...string) []string {
+	return slices.DeleteFunc(items, func(item string) bool { return slices.Contains(unwanted, item) })
 }
 
 // TestPoliciesIgnoreEnforce verifies that neither enforce nor paused changes an admission policy.

@@ -84,12 +84,11 @@ func TestNoQuotaForOtherClasses(t *testing.T) {
 	}
 }
 
-// TestPodsAcceptAssignedUser verifies that neither the Deployment nor a hook names a user or a group. OpenShift assigns them
+// TestPodsAcceptAssignedUser verifies that neither the Deployment nor the hook names a user or a group. OpenShift assigns them
 // from a range of the namespace, and rejects a pod that names any other.
 func TestPodsAcceptAssignedUser(t *testing.T) {
 	templates := podTemplates(t, renderObjects(t, deploymentValues))
-	templates["unstale-untaint"] = podTemplates(t, renderObjects(t, "config: {nodeRecovery: {}}"))["unstale-untaint"]
-	for _, name := range []string{"unstale", "unstale-validate", "unstale-untaint"} {
+	for _, name := range []string{"unstale", "unstale-validate"} {
 		pod := templates[name].Spec
 		if !ptr.Deref(pod.SecurityContext.RunAsNonRoot, false) {
 			t.Errorf("%s may run as root", name)
@@ -131,26 +130,17 @@ func TestPeersOfEitherFamily(t *testing.T) {
 	}
 }
 
-// TestArgoCDRunsOnlyDeletionHooks verifies that no hook can hold up a sync, and with it an emergency stop. Argo CD runs a
+// TestArgoCDRunsNoHooks verifies that no hook can hold up a sync, and with it an emergency stop. Argo CD runs a
 // Helm hook unless the object has its own hook annotation.
-func TestArgoCDRunsOnlyDeletionHooks(t *testing.T) {
-	var deletionHooks []string
+func TestArgoCDRunsNoHooks(t *testing.T) {
 	for _, obj := range renderObjects(t, allFeaturesValues) {
-		helm, argo := obj.GetAnnotations()["helm.sh/hook"], obj.GetAnnotations()["argocd.argoproj.io/hook"]
-		want := "Skip"
-		switch helm {
-		case "":
-			want = ""
-		case "post-delete":
-			want = ""
-			deletionHooks = append(deletionHooks, obj.GetKind())
+		want := ""
+		if isHook(obj) {
+			want = "Skip"
 		}
-		if argo != want {
-			t.Errorf("%s %s is the Helm hook %q and the Argo CD hook %q, want %q", obj.GetKind(), obj.GetName(), helm, argo, want)
+		if got := obj.GetAnnotations()["argocd.argoproj.io/hook"]; got != want {
+			t.Errorf("%s %s is the Argo CD hook %q, want %q", obj.GetKind(), obj.GetName(), got, want)
 		}
-	}
-	if !slices.Contains(deletionHooks, "Job") {
-		t.Errorf("got the deletion hooks %v, want a Job", deletionHooks)
 	}
 }
 

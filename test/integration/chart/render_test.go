@@ -148,6 +148,10 @@ func isRole(obj *unstructured.Unstructured) bool {
 	return obj.GetKind() == "Role" || obj.GetKind() == "ClusterRole"
 }
 
+func isHook(obj *unstructured.Unstructured) bool {
+	return obj.GetAnnotations()["helm.sh/hook"] != ""
+}
+
 // assertPermissions verifies that the chart's permissions (got) equal the permissions that the code requires (rules).
 // desc prefixes the error message.
 func assertPermissions(t testing.TB, desc string, got permissions, rules []kube.Rule) {
@@ -325,7 +329,7 @@ func TestCommonLabels(t *testing.T) {
 			}
 		}
 		for name, template := range podTemplates(t, objects) {
-			if got := template.Labels; got["team"] != "1" || got["a"] != "b" && name != "unstale-untaint" {
+			if got := template.Labels; got["team"] != "1" || got["a"] != "b" {
 				t.Errorf("the pods of %s have the labels %v", name, got)
 			}
 		}
@@ -624,8 +628,8 @@ func TestHostLocalMounts(t *testing.T) {
 	}
 }
 
-// TestHooksAvoidFailedNodes verifies that the hooks' Jobs inherit the agents' tolerations for specific taints.
-// They must not inherit the wildcard toleration, or their pods could be scheduled on a failed Node.
+// TestHooksAvoidFailedNodes verifies that a hook's Job inherits the agents' tolerations for specific taints.
+// It must not inherit the wildcard toleration, or its pod could be scheduled on a failed Node.
 func TestHooksAvoidFailedNodes(t *testing.T) {
 	objects := renderObjects(t, "config: {nodeRecovery: {}}\ntolerations: [{operator: Exists}, {key: a, operator: Exists}]")
 	hooks := objectsOfKind[batchv1.Job](t, objects, "Job")
@@ -787,7 +791,7 @@ func podSpecs(t *testing.T, objects []*unstructured.Unstructured) map[string]*co
 	t.Helper()
 	pods := map[string]*corev1.PodSpec{}
 	for name, template := range podTemplates(t, objects) {
-		if name != "unstale-untaint" && name != "unstale-validate" {
+		if name != "unstale-validate" {
 			pods[name] = &template.Spec
 		}
 	}

@@ -49,32 +49,6 @@ failed node, which looks the least loaded.
 {{- end -}}
 {{- end -}}
 
-{{/*
-unstale.hookPod returns the pod spec of a hook's Job. It ends with the container, so that the caller can add its fields.
-Jobs run as the image's user, because OpenShift rejects a user ID that it has not assigned.
-*/}}
-{{- define "unstale.hookPod" -}}
-restartPolicy: Never
-nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") .Values.nodeSelector | toJson }}
-tolerations:
-{{- range .Values.pruner.nodeLabels }}
-- {key: {{ . }}, operator: Exists}
-{{- end }}
-{{- range include "unstale.keyedTolerations" . | fromJsonArray }}
-- {{ toJson . }}
-{{- end }}
-{{- with .Values.imagePullSecrets }}
-imagePullSecrets: {{- toYaml . | nindent 0 }}
-{{- end }}
-securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
-containers:
-- name: unstale
-  image: {{ include "unstale.image" . }}
-  imagePullPolicy: {{ .Values.image.pullPolicy }}
-  resources: {{- toYaml .Values.resources | nindent 4 }}
-  securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-{{- end -}}
-
 {{/* unstale.config renders the agent configuration: .Values.config merged over the chart's defaults. */}}
 {{- define "unstale.config" -}}
 {{- $gossip := dict "keyFile" "/etc/unstale-gossip/gossip.key" "service" (dict "namespace" .Release.Namespace "name" (include "unstale.fullname" .)) -}}

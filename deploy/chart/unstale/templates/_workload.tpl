@@ -107,7 +107,7 @@ spec:
         windowsOptions: {hostProcess: true, runAsUserName: 'NT AUTHORITY\SYSTEM'}
       {{- else }}
       {{- $securityContext := dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532 }}
-      {{- /* As in unstale.hookPod, the Deployment runs as the image's user. */}}
+      {{- /* The Deployment runs as the image's user, because OpenShift rejects a user ID that it has not assigned. */}}
       {{- if not $onHost }}{{ $securityContext = dict "runAsNonRoot" true }}{{ end }}
       {{- /* Kernel tables, the BPF file system and the journal require root. */}}
       {{- if $hostAccess.kernel }}{{ $securityContext = dict "runAsUser" 0 }}{{ end }}

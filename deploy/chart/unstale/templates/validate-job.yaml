@@ -25,10 +25,29 @@ spec:
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       automountServiceAccountToken: false
+      restartPolicy: Never
+      nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") .Values.nodeSelector | toJson }}
+      tolerations:
+      {{- range .Values.pruner.nodeLabels }}
+      - {key: {{ . }}, operator: Exists}
+      {{- end }}
+      {{- range include "unstale.keyedTolerations" . | fromJsonArray }}
+      - {{ toJson . }}
+      {{- end }}
+      {{- with .Values.imagePullSecrets }}
+      imagePullSecrets: {{- toYaml . | nindent 6 }}
+      {{- end }}
+      {{- /* The Job runs as the image's user, because OpenShift rejects a user ID that it has not assigned. */}}
+      securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       volumes:
       - name: config
         downwardAPI:
           items: [{path: config, fieldRef: {fieldPath: "metadata.annotations['unstale.dev/config']"}}]
-      {{- include "unstale.hookPod" . | nindent 6 }}
+      containers:
+      - name: unstale
+        image: {{ include "unstale.image" . }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
+        resources: {{- toYaml .Values.resources | nindent 10 }}
+        securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
         args: [validate, /values/config]
         volumeMounts: [{name: config, mountPath: /values, readOnly: true}]

@@ -1,7 +1,7 @@
 {{/*
 Root on a node can steal the token of the agent that runs there. RBAC (see ../_rbac_helpers.tpl) decides which requests that
 token may send, and the policies in this folder restrict what its writes may contain. They do not restrict reads, or the creation of
-Events and of reviews. ../untaint-job.yaml has a token of its own during an uninstall, to which they do not apply either.
+Events and of reviews.
 
   nodes.yaml        tainting and deleting Nodes, for node recovery
   removals.yaml     creating and deleting Removals, which are the history of what the agents have removed
