@@ -98,7 +98,7 @@ chart: ## Package the Helm chart (bin/unstale-VERSION.tgz)
 # The release's description is the first section of CHANGELOG.md, with absolute links to the files at the release's commit.
 release: image chart ## Build all release artifacts in bin (PUBLISH=1 also signs and publishes them)
 	@rm -rf bin/manifests && mkdir -p bin/manifests
-	@for file in setup unstale; do $(RETARGET) -e 's/unstale:dev$$/unstale:$(IMAGE_TAG)/' -e 's/version: dev$$/version: $(IMAGE_TAG)/' deploy/manifests/$$file.yaml >bin/manifests/$$file.yaml; done
+	@for file in setup unstale; do $(RETARGET) -e 's/unstale:dev"$$/unstale:$(IMAGE_TAG)"/' -e 's/version: dev$$/version: $(IMAGE_TAG)/' deploy/manifests/$$file.yaml >bin/manifests/$$file.yaml; done
 	@echo $(REGISTRY) >bin/registry
 	@awk '/^## / { section++; next } section == 1' CHANGELOG.md | \
 		sed -E 's|\]\(([^):]+)\)|](https://github.com/$(REPOSITORY)/blob/$(COMMIT)/\1)|g' >bin/release-notes.md

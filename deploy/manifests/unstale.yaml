@@ -11,22 +11,22 @@
 apiVersion: v1
 kind: ResourceQuota
 metadata:
-  name: unstale
-  namespace: unstale
+  name: "unstale"
+  namespace: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
   scopeSelector:
-    matchExpressions: [{scopeName: PriorityClass, operator: In, values: [system-node-critical]}]
+    matchExpressions: [{scopeName: PriorityClass, operator: In, values: ["system-node-critical"]}]
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: unstale
-  namespace: unstale
+  name: "unstale"
+  namespace: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -37,8 +37,8 @@ metadata:
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: unstale-gossip
-  namespace: unstale
+  name: "unstale-gossip"
+  namespace: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -49,21 +49,21 @@ automountServiceAccountToken: false
 apiVersion: v1
 kind: Secret
 metadata:
-  name: unstale-gossip
-  namespace: unstale
+  name: "unstale-gossip"
+  namespace: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
-  annotations: {kubernetes.io/service-account.name: unstale-gossip}
+  annotations: {kubernetes.io/service-account.name: "unstale-gossip"}
 type: kubernetes.io/service-account-token
 ---
 # Source: unstale/templates/configmap.yaml
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: unstale
-  namespace: unstale
+  name: "unstale"
+  namespace: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -88,7 +88,7 @@ data:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: unstale
+  name: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -105,7 +105,7 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: unstale-targets
+  name: "unstale-targets"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -130,33 +130,33 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: unstale
+  name: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: unstale}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "unstale"}
 subjects:
-- {kind: ServiceAccount, name: unstale, namespace: "unstale"}
+- {kind: ServiceAccount, name: "unstale", namespace: "unstale"}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: unstale-targets
+  name: "unstale-targets"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: unstale-targets}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "unstale-targets"}
 subjects:
-- {kind: ServiceAccount, name: unstale, namespace: "unstale"}
+- {kind: ServiceAccount, name: "unstale", namespace: "unstale"}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: unstale-targets
+  name: "unstale-targets"
   namespace: "kube-system"
   labels:
     app.kubernetes.io/instance: unstale
@@ -170,7 +170,7 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: unstale
+  name: "unstale"
   namespace: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
@@ -183,36 +183,36 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: unstale-targets
+  name: "unstale-targets"
   namespace: "kube-system"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: unstale-targets}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "unstale-targets"}
 subjects:
-- {kind: ServiceAccount, name: unstale, namespace: "unstale"}
+- {kind: ServiceAccount, name: "unstale", namespace: "unstale"}
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: unstale
+  name: "unstale"
   namespace: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: unstale}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "unstale"}
 subjects:
-- {kind: ServiceAccount, name: unstale, namespace: "unstale"}
+- {kind: ServiceAccount, name: "unstale", namespace: "unstale"}
 ---
 # Source: unstale/templates/service.yaml
 apiVersion: v1
 kind: Service
 metadata:
-  name: unstale
-  namespace: unstale
+  name: "unstale"
+  namespace: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -225,7 +225,7 @@ spec:
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: unstale
-    app.kubernetes.io/instance: unstale
+    app.kubernetes.io/instance: "unstale"
   ports:
   - {name: gossip, port: 7947, protocol: TCP}
 ---
@@ -233,8 +233,8 @@ spec:
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: unstale
-  namespace: unstale
+  name: "unstale"
+  namespace: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -244,7 +244,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: unstale
-      app.kubernetes.io/instance: unstale
+      app.kubernetes.io/instance: "unstale"
       app.kubernetes.io/component: agent
   updateStrategy:
     rollingUpdate:
@@ -257,13 +257,13 @@ spec:
         app.kubernetes.io/component: agent
       annotations:
         # Restarts the pods when a setting changes that agents read only at startup. Agents reload all other settings.
-        checksum/startup-config: 5910365f635c0ea3
+        checksum/startup-config: "5910365f635c0ea3"
     spec:
-      serviceAccountName: unstale
+      serviceAccountName: "unstale"
       # Gossip must work without the pod network, and kernel tables belong to the host's network namespace.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
-      priorityClassName: system-node-critical
+      priorityClassName: "system-node-critical"
       # The agent exits within 58 seconds, even if it cannot clear its entries.
       terminationGracePeriodSeconds: 60
       os: {name: linux}
@@ -280,9 +280,9 @@ spec:
           type: RuntimeDefault
       containers:
       - name: unstale
-        image: ghcr.io/unstale/unstale:dev
-        imagePullPolicy: IfNotPresent
-        args: [agent, --config, /etc/unstale/unstale.yaml, --role, agent, --log-level, info]
+        image: "ghcr.io/unstale/unstale:dev"
+        imagePullPolicy: "IfNotPresent"
+        args: [agent, --config, /etc/unstale/unstale.yaml, --role, agent, --log-level, "info"]
         env:
         - name: NODE_NAME
           valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
@@ -319,10 +319,10 @@ spec:
         - {name: gossip, mountPath: /etc/unstale-gossip, readOnly: true}
       volumes:
       - name: config
-        configMap: {name: unstale}
+        configMap: {name: "unstale"}
       - name: gossip
         secret:
-          secretName: unstale-gossip
+          secretName: "unstale-gossip"
           defaultMode: 0400
           items: [{key: token, path: gossip.key}]
 ---
@@ -330,19 +330,19 @@ spec:
 apiVersion: flowcontrol.apiserver.k8s.io/v1
 kind: FlowSchema
 metadata:
-  name: unstale
+  name: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
-  priorityLevelConfiguration: {name: unstale}
+  priorityLevelConfiguration: {name: "unstale"}
   matchingPrecedence: 1000
   distinguisherMethod: {type: ByUser}
   rules:
   - subjects:
     - kind: ServiceAccount
-      serviceAccount: {name: unstale, namespace: unstale}
+      serviceAccount: {name: "unstale", namespace: "unstale"}
     resourceRules:
     - {verbs: ["*"], apiGroups: ["*"], resources: ["*"], clusterScope: true, namespaces: ["*"]}
 ---
@@ -350,7 +350,7 @@ spec:
 apiVersion: flowcontrol.apiserver.k8s.io/v1
 kind: PriorityLevelConfiguration
 metadata:
-  name: unstale
+  name: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -369,19 +369,19 @@ spec:
 apiVersion: unstale.dev/v1alpha1
 kind: SweepReport
 metadata:
-  name: unstale
+  name: "unstale"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
   annotations:
-    unstale.dev/config: configmap:unstale/unstale
+    unstale.dev/config: "configmap:unstale/unstale"
 ---
 # Source: unstale/templates/admissionpolicies/entries.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: unstale-entries-balloonspolicies.config.nri
+  name: "unstale-entries-balloonspolicies.config.nri"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -460,7 +460,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: unstale-entries-daemonsets-metadata.apps
+  name: "unstale-entries-daemonsets-metadata.apps"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -535,7 +535,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: unstale-entries-templatepolicies.config.nri
+  name: "unstale-entries-templatepolicies.config.nri"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -614,7 +614,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: unstale-entries-topologyawarepolicies.config.nri
+  name: "unstale-entries-topologyawarepolicies.config.nri"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -693,7 +693,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: unstale-objects-balloonspolicies.config.nri
+  name: "unstale-objects-balloonspolicies.config.nri"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -731,7 +731,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: unstale-objects-noderesourcetopologies.topology.node.k8s.io
+  name: "unstale-objects-noderesourcetopologies.topology.node.k8s.io"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -769,7 +769,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: unstale-objects-templatepolicies.config.nri
+  name: "unstale-objects-templatepolicies.config.nri"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -807,7 +807,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: unstale-objects-topologyawarepolicies.config.nri
+  name: "unstale-objects-topologyawarepolicies.config.nri"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -845,7 +845,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: unstale-removals-create
+  name: "unstale-removals-create"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -887,7 +887,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: unstale-removals-delete
+  name: "unstale-removals-delete"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -916,7 +916,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: unstale-reports
+  name: "unstale-reports"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
@@ -960,141 +960,141 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: unstale-entries-balloonspolicies.config.nri
+  name: "unstale-entries-balloonspolicies.config.nri"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
-  policyName: unstale-entries-balloonspolicies.config.nri
+  policyName: "unstale-entries-balloonspolicies.config.nri"
   validationActions: [Deny, Audit]
 ---
 # Source: unstale/templates/admissionpolicies/entries.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: unstale-entries-daemonsets-metadata.apps
+  name: "unstale-entries-daemonsets-metadata.apps"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
-  policyName: unstale-entries-daemonsets-metadata.apps
+  policyName: "unstale-entries-daemonsets-metadata.apps"
   validationActions: [Deny, Audit]
 ---
 # Source: unstale/templates/admissionpolicies/entries.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: unstale-entries-templatepolicies.config.nri
+  name: "unstale-entries-templatepolicies.config.nri"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
-  policyName: unstale-entries-templatepolicies.config.nri
+  policyName: "unstale-entries-templatepolicies.config.nri"
   validationActions: [Deny, Audit]
 ---
 # Source: unstale/templates/admissionpolicies/entries.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: unstale-entries-topologyawarepolicies.config.nri
+  name: "unstale-entries-topologyawarepolicies.config.nri"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
-  policyName: unstale-entries-topologyawarepolicies.config.nri
+  policyName: "unstale-entries-topologyawarepolicies.config.nri"
   validationActions: [Deny, Audit]
 ---
 # Source: unstale/templates/admissionpolicies/objects.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: unstale-objects-balloonspolicies.config.nri
+  name: "unstale-objects-balloonspolicies.config.nri"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
-  policyName: unstale-objects-balloonspolicies.config.nri
+  policyName: "unstale-objects-balloonspolicies.config.nri"
   validationActions: [Deny, Audit]
 ---
 # Source: unstale/templates/admissionpolicies/objects.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: unstale-objects-noderesourcetopologies.topology.node.k8s.io
+  name: "unstale-objects-noderesourcetopologies.topology.node.k8s.io"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
-  policyName: unstale-objects-noderesourcetopologies.topology.node.k8s.io
+  policyName: "unstale-objects-noderesourcetopologies.topology.node.k8s.io"
   validationActions: [Deny, Audit]
 ---
 # Source: unstale/templates/admissionpolicies/objects.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: unstale-objects-templatepolicies.config.nri
+  name: "unstale-objects-templatepolicies.config.nri"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
-  policyName: unstale-objects-templatepolicies.config.nri
+  policyName: "unstale-objects-templatepolicies.config.nri"
   validationActions: [Deny, Audit]
 ---
 # Source: unstale/templates/admissionpolicies/objects.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: unstale-objects-topologyawarepolicies.config.nri
+  name: "unstale-objects-topologyawarepolicies.config.nri"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
-  policyName: unstale-objects-topologyawarepolicies.config.nri
+  policyName: "unstale-objects-topologyawarepolicies.config.nri"
   validationActions: [Deny, Audit]
 ---
 # Source: unstale/templates/admissionpolicies/removals.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: unstale-removals-create
+  name: "unstale-removals-create"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
-  policyName: unstale-removals-create
+  policyName: "unstale-removals-create"
   validationActions: [Deny, Audit]
 ---
 # Source: unstale/templates/admissionpolicies/removals.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: unstale-removals-delete
+  name: "unstale-removals-delete"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
-  policyName: unstale-removals-delete
+  policyName: "unstale-removals-delete"
   validationActions: [Deny, Audit]
 ---
 # Source: unstale/templates/admissionpolicies/sweepreport.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: unstale-reports
+  name: "unstale-reports"
   labels:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 spec:
-  policyName: unstale-reports
+  policyName: "unstale-reports"
   validationActions: [Deny, Audit]

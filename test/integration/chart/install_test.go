@@ -7,14 +7,19 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -106,6 +111,98 @@ func TestInstall(t *testing.T) {
 	}
 	if remaining := listLabeled(t, s, "app.kubernetes.io/instance=unstale"); len(remaining) > 0 {
 		t.Errorf("objects remain after the uninstall: %v", remaining)
+	}
+}
+
+// ambiguousValues sets every free-form name to $NAME.
+const ambiguousValues = `
+image: {repository: "$NAME", tag: "$NAME"}
+imagePullSecrets: [{name: "$NAME"}]
+priorityClassName: "$NAME"
+commonLabels: {"$NAME": "$NAME"}
+podLabels: {"$NAME": "$NAME"}
+podAnnotations: {"$NAME": "$NAME"}
+nodeSelector: {"$NAME": "$NAME"}
+tolerations: [{key: "$NAME", value: "$NAME"}]
+pruner: {nodeLabels: ["$NAME"]}
+windows: {enabled: true, image: "$NAME"}
+podMonitor: {enabled: true, labels: {"$NAME": "$NAME"}}
+prometheusRule: {enabled: true, labels: {"$NAME": "$NAME"}}
+grafanaDashboard: {enabled: true, labels: {"$NAME": "$NAME"}}
+config:
+  presets: []
+  enforce: ["*", nodeRecovery]
+  report: {name: "$NAME"}
+  entries:
+  - name: "$LABEL"
+    resource: {group: "1.5", version: v1, resource: "$LABEL"}
+    namespace: "$LABEL"
+    names: ["$NAME"]
+    paths: [{path: metadata.labels, keys: ["$NAME"], nodeField: "$LABEL"}]
+  objects:
+  - {name: objects, resource: {version: v1, resource: configmaps}, namespace: "$LABEL", labelSelector: "$NAME", nodeName: {label: "$NAME"}}
+  kernel:
+    stateDir: "/state, #1: [a]"
+    runtimeEndpoint: "unix:///run/a, b: c/socket"
+    hostLocalNetworks: ["/networks, #1"]
+  nodeRecovery: {label: "$NAME", taint: {after: 1m, nodeSelector: {"$NAME": "$NAME"}}, prune: {after: 2m}}
+`
+
+// TestAmbiguousNames installs the chart under valid names that YAML reads as a number, a Boolean or null, unless they are quoted.
+func TestAmbiguousNames(t *testing.T) {
+	t.Parallel()
+	s := apiserver.Start(t, "--allow-privileged")
+	installPrerequisites(t, s)
+	for name, flags := range map[string]string{
+		"2024": "--set-string gossip.existingSecret=2024",
+		"1.5":  "--set-string fullnameOverride=1.5",
+		"1e3":  "--set-string fullnameOverride=1e3",
+		"no":   "--set-string fullnameOverride=no",
+		"null": "--set-string fullnameOverride=null,gossip.existingSecret=null",
+	} {
+		t.Run(name, func(t *testing.T) {
+			label := strings.ReplaceAll(name, ".", "") // for the names that cannot have a dot
+			createNamespaces(t, s, strconv.Quote(label))
+			file := filepath.Join(t.TempDir(), "values.yaml")
+			writeFile(t, file, strings.NewReplacer("$NAME", name, "$LABEL", label).Replace(ambiguousValues))
+			helm := func(args ...string) string {
+				t.Helper()
+				out, err := runHelm(t, s, label, args...)
+				if err != nil {
+					t.Fatal(err)
+				}
+				return out
+			}
+			helm(append([]string{"install", name, chartDir(t), "--no-hooks", "--values", file}, strings.Fields(flags)...)...)
+
+			// The server cannot run the hook, but it can check it.
+			manifest, hooks := helm("get", "manifest", name), helm("get", "hooks", name)
+			if err := s.DryRun(t, label, hooks); err != nil {
+				t.Error(err)
+			}
+			objects := decodeObjects(t, manifest+hooks)
+			cfg := parseAgentConfig(t, objects)
+			service := objectsOfKind[corev1.Service](t, objects, "Service")[0]
+			framework.Equal(t, cfg.Gossip.Service.Namespace+"/"+cfg.Gossip.Service.Name, service.Namespace+"/"+service.Name)
+
+			// The server takes null for an unset field, and YAML can cut a path short, so neither would have failed yet.
+			if found := regexp.MustCompile(`(?m)^.*(: |- |\[)null([,}\]].*)?$`).FindString(manifest + hooks); found != "" {
+				t.Errorf("the chart rendered a null: %s", found)
+			}
+			pod := toYAML(t, objectsOfKind[appsv1.DaemonSet](t, objects, "DaemonSet")[0].Spec.Template.Spec)
+			for _, path := range []string{"/state, #1: [a]", "/run/a, b: c", "/networks, #1"} {
+				if strings.Count(pod, path) != 2 {
+					t.Errorf("the pod lacks a volume or a mount for %q:\n%s", path, pod)
+				}
+			}
+		})
+	}
+}
+
+// TestChecksumIsQuoted checks the text, because only one configuration in about 1,500 has a checksum that looks like a number.
+func TestChecksumIsQuoted(t *testing.T) {
+	if text, err := Template(t, ""); err != nil || !strings.Contains(text, `checksum/startup-config: "`) {
+		t.Errorf("got the error %v, want a quoted checksum in:\n%s", err, text)
 	}
 }
 

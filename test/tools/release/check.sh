@@ -51,7 +51,7 @@ tar -xOf unstale-image.tar index.json | grep -qF "\"$image\""
 # Without a cluster, Helm assumes a Kubernetes version that the chart does not support.
 "$("$root/test/tools/tool.sh" helm)" template x unstale-0.0.1.tgz --kube-version 1.37.0 --set prometheusRule.enabled=true >chart.yaml
 for file in chart.yaml manifests/unstale.yaml; do
-	[ "$(awk '$1 == "image:" { print $2 }' $file | sort -u)" = $image ]
+	[ "$(awk '$1 == "image:" { print $2 }' $file | sort -u)" = "\"$image\"" ]
 done
 grep -qx 'home: https://github.com/Other-Owner/fork' chart/unstale/Chart.yaml
 if grep -E '(github.com|ghcr.io)/unstale' chart.yaml chart/unstale/Chart.yaml manifests/*.yaml release/krew/unstale.yaml; then exit 1; fi

@@ -1,11 +1,17 @@
 {{- define "unstale.fullname" -}}
 {{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name .Chart.Name) (contains .Chart.Name .Release.Name) -}}
-{{- .Values.fullnameOverride | default $name | trunc 40 | trimSuffix "-" -}}
+{{- .Values.fullnameOverride | default $name | trunc 40 | trimAll "-." -}}
+{{- end -}}
+
+{{/* Unlike a release and the chart's other objects, a Service cannot have a name that has a dot or starts with a digit. */}}
+{{- define "unstale.serviceName" -}}
+{{- $name := include "unstale.fullname" . | replace "." "-" -}}
+{{- if regexMatch "^[0-9]" $name }}{{ .Chart.Name }}-{{ end }}{{ $name -}}
 {{- end -}}
 
 {{- define "unstale.selectorLabels" -}}
 app.kubernetes.io/name: {{ .Chart.Name }}
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- end -}}
 
 {{- define "unstale.labels" -}}
@@ -51,7 +57,7 @@ failed node, which looks the least loaded.
 
 {{/* unstale.config renders the agent configuration: .Values.config merged over the chart's defaults. */}}
 {{- define "unstale.config" -}}
-{{- $gossip := dict "keyFile" "/etc/unstale-gossip/gossip.key" "service" (dict "namespace" .Release.Namespace "name" (include "unstale.fullname" .)) -}}
+{{- $gossip := dict "keyFile" "/etc/unstale-gossip/gossip.key" "service" (dict "namespace" .Release.Namespace "name" (include "unstale.serviceName" .)) -}}
 {{- $userGossip := .Values.config.gossip | default dict -}}
 {{- if $userGossip.peers }}{{ $_ := unset $gossip "service" }}{{ end -}}
 {{- if $userGossip.insecure }}{{ $_ := unset $gossip "keyFile" }}{{ end -}}

@@ -14,7 +14,7 @@ unstale.role renders a role and its binding, unless there are no rules. Argument
 apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ $kind }}
 metadata:
-  name: {{ .name }}
+  name: {{ quote .name }}
   {{- with .namespace }}
   namespace: {{ quote . }}
   {{- end }}
@@ -25,15 +25,15 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ $kind }}Binding
 metadata:
-  name: {{ .name }}
+  name: {{ quote .name }}
   {{- with .namespace }}
   namespace: {{ quote . }}
   {{- end }}
   labels: {{- include "unstale.labels" .root | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ .name }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ quote .name }}}
 subjects:
 {{- range .accounts }}
-- {kind: ServiceAccount, name: {{ . }}, namespace: {{ quote $.root.Release.Namespace }}}
+- {kind: ServiceAccount, name: {{ quote . }}, namespace: {{ quote $.root.Release.Namespace }}}
 {{- end }}
 {{- end }}
 {{- end -}}
@@ -80,7 +80,7 @@ in its errors.
 {{- end }}
 {{- end }}
 {{- if and (not $.namespace) (has .name $.settings.enforced) (contains "." $group) }}
-- {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: [{{ $resource }}.{{ $group }}], verbs: [get]}
+- {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: [{{ print $resource "." $group | quote }}], verbs: [get]}
 {{- end }}
 {{- end }}
 {{- range .settings.objects }}

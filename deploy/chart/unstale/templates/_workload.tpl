@@ -45,8 +45,8 @@ mount only the socket, to avoid exposing those of other daemons.
 apiVersion: apps/v1
 kind: {{ $values.kind }}
 metadata:
-  name: {{ ternary $name (printf "%s-%s" $name $component) (eq $component "agent") }}
-  namespace: {{ $root.Release.Namespace }}
+  name: {{ ternary $name (printf "%s-%s" $name $component) (eq $component "agent") | quote }}
+  namespace: {{ quote $root.Release.Namespace }}
   labels: {{- include "unstale.labels" $root | nindent 4 }}
     app.kubernetes.io/component: {{ $component }}
 spec:
@@ -66,17 +66,17 @@ spec:
         app.kubernetes.io/component: {{ $component }}
       annotations:
         # Restarts the pods when a setting changes that agents read only at startup. Agents reload all other settings.
-        checksum/startup-config: {{ list $settings.config.gossip $settings.config.http $stateDir | toJson | sha256sum | trunc 16 }}
+        checksum/startup-config: {{ list $settings.config.gossip $settings.config.http $stateDir | toJson | sha256sum | trunc 16 | quote }}
         {{- with $values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      serviceAccountName: {{ $serviceAccount }}
+      serviceAccountName: {{ quote $serviceAccount }}
       {{- if $onHost }}
       # Gossip must work without the pod network, and kernel tables belong to the host's network namespace.
       hostNetwork: true
       dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" $windows }}
       {{- end }}
       {{- with include "unstale.priorityClassName" $root }}
-      priorityClassName: {{ . }}
+      priorityClassName: {{ quote . }}
       {{- end }}
       # The agent exits within 58 seconds, even if it cannot clear its entries.
       terminationGracePeriodSeconds: 60
@@ -116,9 +116,9 @@ spec:
       {{- end }}
       containers:
       - name: unstale
-        image: {{ ternary $values.windows.image "" $windows | default (include "unstale.image" $root) }}
-        imagePullPolicy: {{ $values.image.pullPolicy }}
-        args: [agent, --config, /etc/unstale/unstale.yaml, --role, {{ $role }}, --log-level, {{ $values.logLevel | default "info" }}]
+        image: {{ ternary $values.windows.image "" $windows | default (include "unstale.image" $root) | quote }}
+        imagePullPolicy: {{ quote $values.image.pullPolicy }}
+        args: [agent, --config, /etc/unstale/unstale.yaml, --role, {{ $role }}, --log-level, {{ $values.logLevel | default "info" | quote }}]
         env:
         - name: NODE_NAME
           valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
@@ -132,13 +132,13 @@ spec:
         - {name: gossip-udp, containerPort: {{ $port }}, protocol: UDP}
         {{- end }}
         {{- with dig "metricsAddress" "127.0.0.1:9811" $http }}
-        - {name: metrics, containerPort: {{ regexFind "[0-9]+$" . }}, protocol: TCP}
+        - {name: metrics, containerPort: {{ regexFind "[0-9]+$" . | atoi }}, protocol: TCP}
         {{- end }}
         {{- /* The kubelet reaches a loopback address only in the host network. The metrics address serves only /healthz. */}}
         {{- with ternary (dig "debugAddress" "127.0.0.1:9810" $http) $http.metricsAddress $onHost }}
         {{- $host := regexReplaceAll ":[0-9]+$" . "" | trimPrefix "[" | trimSuffix "]" }}
         {{- $secure := ternary (not (include "unstale.isPrivate" .)) $http.secureMetrics $onHost }}
-        {{- $httpGet := dict "port" (regexFind "[0-9]+$" . | int) "scheme" (ternary "HTTPS" "HTTP" (not (empty $secure))) }}
+        {{- $httpGet := dict "port" (regexFind "[0-9]+$" . | atoi) "scheme" (ternary "HTTPS" "HTTP" (not (empty $secure))) }}
         {{- if not (has $host (list "" "0.0.0.0" "::")) }}{{ $_ := set $httpGet "host" $host }}{{ end }}
         readinessProbe:
           httpGet: {{ merge (dict "path" (ternary "/readyz" "/healthz" $onHost)) $httpGet | toJson }}
@@ -170,7 +170,7 @@ spec:
         - {name: gossip, mountPath: /etc/unstale-gossip, readOnly: true}
         {{- end }}
         {{- if $hostAccess.kernel }}
-        - {name: state, mountPath: {{ $stateDir }}}
+        - {name: state, mountPath: {{ quote $stateDir }}}
         {{- end }}
         {{- if $hostAccess.bpf }}
         - {name: bpf, mountPath: /sys/fs/bpf, mountPropagation: HostToContainer}
@@ -179,7 +179,7 @@ spec:
         - {name: netfilter, mountPath: /run/netfilter}
         {{- end }}
         {{- with $hostAccess.runtime }}
-        - {name: runtime, mountPath: {{ . }}, readOnly: true}
+        - {name: runtime, mountPath: {{ quote . }}, readOnly: true}
         {{- end }}
         {{- range $i, $dir := $hostAccess.networks }}
         - {name: host-local-{{ $i }}, mountPath: {{ quote $dir }}}
@@ -188,11 +188,11 @@ spec:
         {{- with and (eq $role "pruner") $values.pruner.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
       volumes:
       - name: config
-        configMap: {name: {{ $name }}}
+        configMap: {name: {{ quote $name }}}
       {{- if $gossip.keyFile }}
       - name: gossip
         secret:
-          secretName: {{ include "unstale.gossipSecretName" $root }}
+          secretName: {{ include "unstale.gossipSecretName" $root | quote }}
           defaultMode: 0400
           {{- if not $values.gossip.existingSecret }}
           items: [{key: token, path: gossip.key}]
@@ -200,7 +200,7 @@ spec:
       {{- end }}
       {{- if $hostAccess.kernel }}
       - name: state
-        hostPath: {path: {{ $stateDir }}, type: DirectoryOrCreate}
+        hostPath: {path: {{ quote $stateDir }}, type: DirectoryOrCreate}
       {{- end }}
       {{- if $hostAccess.bpf }}
       - name: bpf
@@ -212,7 +212,7 @@ spec:
       {{- end }}
       {{- with $hostAccess.runtime }}
       - name: runtime
-        hostPath: {path: {{ . }}, type: {{ $hostAccess.runtimeType }}}
+        hostPath: {path: {{ quote . }}, type: {{ $hostAccess.runtimeType }}}
       {{- end }}
       {{- /* On a new node, the agent starts before the plugin has created the directory. */}}
       {{- range $i, $dir := $hostAccess.networks }}

@@ -1,8 +1,8 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ include "unstale.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "unstale.fullname" . | quote }}
+  namespace: {{ quote .Release.Namespace }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
 data:
   unstale.yaml: | {{- include "unstale.config" . | nindent 4 }}

@@ -3,7 +3,7 @@
 apiVersion: flowcontrol.apiserver.k8s.io/v1
 kind: PriorityLevelConfiguration
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
 spec:
   type: Limited
@@ -18,19 +18,19 @@ spec:
 apiVersion: flowcontrol.apiserver.k8s.io/v1
 kind: FlowSchema
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
 spec:
-  priorityLevelConfiguration: {name: {{ $name }}}
+  priorityLevelConfiguration: {name: {{ quote $name }}}
   matchingPrecedence: 1000
   distinguisherMethod: {type: ByUser}
   rules:
   - subjects:
     - kind: ServiceAccount
-      serviceAccount: {name: {{ $name }}, namespace: {{ .Release.Namespace }}}
+      serviceAccount: {name: {{ quote $name }}, namespace: {{ quote .Release.Namespace }}}
     {{- if kindIs "map" .Values.config.nodeRecovery }}
     - kind: ServiceAccount
-      serviceAccount: {name: {{ $name }}-pruner, namespace: {{ .Release.Namespace }}}
+      serviceAccount: {name: {{ print $name "-pruner" | quote }}, namespace: {{ quote .Release.Namespace }}}
     {{- end }}
     resourceRules:
     - {verbs: ["*"], apiGroups: ["*"], resources: ["*"], clusterScope: true, namespaces: ["*"]}

@@ -9,8 +9,8 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ quote $name }}
+  namespace: {{ quote .Release.Namespace }}
   labels: {{- merge (include "unstale.labels" . | fromYaml) .Values.podMonitor.labels | toYaml | nindent 4 }}
 spec:
   selector:
@@ -24,8 +24,8 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ quote $name }}
+  namespace: {{ quote .Release.Namespace }}
   labels: {{- merge (include "unstale.labels" . | fromYaml) .Values.prometheusRule.labels | toYaml | nindent 4 }}
 spec: {{- .Files.Get "files/alerts.yaml" | nindent 2 }}
 {{- end }}
@@ -34,8 +34,8 @@ spec: {{- .Files.Get "files/alerts.yaml" | nindent 2 }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $name }}-dashboard
-  namespace: {{ .Release.Namespace }}
+  name: {{ print $name "-dashboard" | quote }}
+  namespace: {{ quote .Release.Namespace }}
   labels: {{- merge (include "unstale.labels" . | fromYaml) .Values.grafanaDashboard.labels | toYaml | nindent 4 }}
 data:
   unstale.json: {{ .Files.Get "files/dashboard.json" | toJson }}

@@ -7,8 +7,8 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ . }}
-  namespace: {{ $.Release.Namespace }}
+  name: {{ quote . }}
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "unstale.labels" $ | nindent 4 }}
 {{- end }}
 {{- $namespaces := list "" "kube-node-lease" ((($settings.config.gossip).service).namespace | default "") }}

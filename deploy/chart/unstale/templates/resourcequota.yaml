@@ -4,10 +4,10 @@
 apiVersion: v1
 kind: ResourceQuota
 metadata:
-  name: {{ include "unstale.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "unstale.fullname" . | quote }}
+  namespace: {{ quote .Release.Namespace }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
 spec:
   scopeSelector:
-    matchExpressions: [{scopeName: PriorityClass, operator: In, values: [{{ $class }}]}]
+    matchExpressions: [{scopeName: PriorityClass, operator: In, values: [{{ quote $class }}]}]
 {{- end }}

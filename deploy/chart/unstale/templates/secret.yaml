@@ -6,17 +6,17 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ $secret }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ quote $secret }}
+  namespace: {{ quote .Release.Namespace }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ $secret }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ quote $secret }}
+  namespace: {{ quote .Release.Namespace }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
-  annotations: {kubernetes.io/service-account.name: {{ $secret }}}
+  annotations: {kubernetes.io/service-account.name: {{ quote $secret }}}
 type: kubernetes.io/service-account-token
 {{- end }}

@@ -1,11 +1,10 @@
 {{- $settings := include "unstale.settings" . | fromJson }}
-{{- $name := include "unstale.fullname" . }}
 {{- if ($settings.config.gossip).service }}
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "unstale.serviceName" . | quote }}
+  namespace: {{ quote .Release.Namespace }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
 spec:
   clusterIP: None

@@ -3,8 +3,8 @@
 apiVersion: unstale.dev/v1alpha1
 kind: SweepReport
 metadata:
-  name: {{ . }}
+  name: {{ quote . }}
   labels: {{- include "unstale.labels" $ | nindent 4 }}
   annotations:
-    unstale.dev/config: configmap:{{ $.Release.Namespace }}/{{ include "unstale.fullname" $ }}
+    unstale.dev/config: {{ printf "configmap:%s/%s" $.Release.Namespace (include "unstale.fullname" $) | quote }}
 {{- end }}

@@ -5,8 +5,8 @@ annotation, because the ConfigMap is not updated yet.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "unstale.fullname" . }}-validate
-  namespace: {{ .Release.Namespace }}
+  name: {{ print (include "unstale.fullname" .) "-validate" | quote }}
+  namespace: {{ quote .Release.Namespace }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -29,7 +29,7 @@ spec:
       nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") .Values.nodeSelector | toJson }}
       tolerations:
       {{- range .Values.pruner.nodeLabels }}
-      - {key: {{ . }}, operator: Exists}
+      - {key: {{ quote . }}, operator: Exists}
       {{- end }}
       {{- range include "unstale.keyedTolerations" . | fromJsonArray }}
       - {{ toJson . }}
@@ -45,8 +45,8 @@ spec:
           items: [{path: config, fieldRef: {fieldPath: "metadata.annotations['unstale.dev/config']"}}]
       containers:
       - name: unstale
-        image: {{ include "unstale.image" . }}
-        imagePullPolicy: {{ .Values.image.pullPolicy }}
+        image: {{ include "unstale.image" . | quote }}
+        imagePullPolicy: {{ quote .Values.image.pullPolicy }}
         resources: {{- toYaml .Values.resources | nindent 10 }}
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
         args: [validate, /values/config]

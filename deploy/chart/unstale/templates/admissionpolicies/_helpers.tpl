@@ -21,10 +21,10 @@ before a later upgrade grants the writes that it restricts. An upgrade that both
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: {{ .name }}
+  name: {{ quote .name }}
   labels: {{- include "unstale.labels" .root | nindent 4 }}
 spec:
-  policyName: {{ .name }}
+  policyName: {{ quote .name }}
   validationActions: [Deny, Audit]
 {{- end -}}
 

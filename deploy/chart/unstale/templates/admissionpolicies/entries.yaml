@@ -74,7 +74,7 @@ generation of some resources, such as that of a Deployment whose annotations cha
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- include "unstale.labels" $ | nindent 4 }}
 spec:
   failurePolicy: Fail

@@ -27,7 +27,7 @@ If the preset kubernetes is enforced, any agent's token can also delete the Leas
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: {{ $name }}-node-taint
+  name: {{ print $name "-node-taint" | quote }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
 spec:
   failurePolicy: Fail
@@ -115,7 +115,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: {{ $name }}-node-delete
+  name: {{ print $name "-node-delete" | quote }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
 spec:
   failurePolicy: Fail

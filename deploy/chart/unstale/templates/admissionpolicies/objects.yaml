@@ -29,7 +29,7 @@ resource count, whether or not they are enforced, except for those with reportOn
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{- include "unstale.labels" $ | nindent 4 }}
 spec:
   failurePolicy: Fail

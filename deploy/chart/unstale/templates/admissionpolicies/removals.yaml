@@ -19,7 +19,7 @@ With them, the token can still do the following:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: {{ $name }}-removals-create
+  name: {{ print $name "-removals-create" | quote }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
 spec:
   failurePolicy: Fail
@@ -59,7 +59,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: {{ $name }}-removals-delete
+  name: {{ print $name "-removals-delete" | quote }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
 spec:
   failurePolicy: Fail

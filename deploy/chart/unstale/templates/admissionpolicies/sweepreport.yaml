@@ -18,7 +18,7 @@ administrator resets the recorded number of Nodes after a scale-down.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: {{ $name }}-reports
+  name: {{ print $name "-reports" | quote }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
 spec:
   failurePolicy: Fail
