@@ -117,20 +117,34 @@ func TestInstallationGuide(t *testing.T) {
 		}
 	}
 
-	// The first attempt has an invalid pattern, which must stop the installation with the binary's error.
+	// In the first attempt, the image cannot be pulled.
 	install := r.blocks(installationGuide, "Install")
-	expect(os.WriteFile(filepath.Join(r.dir, "values.yaml"), []byte(install[1].Text), 0o600))
-	r.editValues("REGISTRY", "ghcr.io/unstale")
+	expect(os.WriteFile(filepath.Join(r.dir, "values.yaml"), []byte(install[1].Text+install[4].Text), 0o600))
+	r.run(install[2].Text + install[3].Text)
+	helmInstall, troubleshoot := install[5].Text, r.blocks(troubleshootingGuide, "The installation or upgrade fails")
+	r.editValues("REGISTRY", "localhost:1") // nothing listens there
+	if _, err := r.try(strings.TrimSpace(helmInstall) + " --timeout 1s"); err == nil {
+		t.Fatal("Helm did not wait for the Job")
+	}
+	waitFor(t, "the troubleshooting page to show the cause", func() error {
+		if !strings.Contains(r.run(troubleshoot[1].Text), "ErrImagePull") {
+			return errors.New("no Event is about the image")
+		}
+		return nil
+	})
+
+	// The second attempt has an invalid pattern, which must stop the installation with the binary's error.
+	r.editValues("localhost:1", "ghcr.io/unstale")
 	r.editValues("status.nodes", `status.nodes, pattern: "^(foo"`)
-	if out, err := r.try(install[2].Text); err == nil || !strings.Contains(out, "entries[0].paths[0].pattern") {
+	if out, err := r.try(helmInstall); err == nil || !strings.Contains(out, "entries[0].paths[0].pattern") {
 		t.Fatalf("got the error %v, want one about the pattern", err)
 	}
 	framework.Equal(t, len(c.agentPods(t)), 0)
-	if !strings.Contains(r.run(r.blocks(troubleshootingGuide, "The installation or upgrade fails")[0].Text), "entries[0].paths[0].pattern") {
+	if !strings.Contains(r.run(troubleshoot[0].Text), "entries[0].paths[0].pattern") {
 		t.Error("the Job's log does not name the pattern")
 	}
 	r.editValues(`, pattern: "^(foo"`, "")
-	notes := r.run(regexp.MustCompile(`helm .*`).FindString(install[2].Text))
+	notes := r.run(helmInstall)
 	commands := regexp.MustCompile(`(?m)^  (kubectl|unstale status) .*`).FindAllString(notes, -1)
 	if !strings.Contains(r.run(strings.Join(commands, "\n")), "\nwidgets ") {
 		t.Error("the commands in the notes do not show the results")
@@ -141,6 +155,8 @@ func TestInstallationGuide(t *testing.T) {
 		t.Error("the plan omits the custom target")
 	}
 	c.waitForAgents(t)
+	pullSecret := c.query("pods", "--namespace", "unstale", "-o=jsonpath={.items[0].spec.imagePullSecrets[0].name}")
+	framework.Equal(t, c.query("secret", pullSecret, "--namespace", "unstale", "-o=jsonpath={.type}"), "kubernetes.io/dockerconfigjson")
 	dead := c.machines[2]
 	dead.powerOff(t)
 	dead.waitForUnknown(t)
