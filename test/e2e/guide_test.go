@@ -17,6 +17,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -217,8 +218,10 @@ func TestInstallationGuide(t *testing.T) {
 
 	// The upgrade to a new version also resumes removals, so the restored key needs protection. It enables node recovery too.
 	r.run("kubectl annotate widget a unstale.dev/keep=true")
-	r.editValues("  paused: true\n", "  nodeRecovery: {confirm: Label, taint: {after: 5s, nodeSelector: {}}}\n")
+	r.editValues("  paused: true\n", "  nodeRecovery: {confirm: Label, taint: {after: 5s}}\n")
 	r.editValues("enforce: [widgets]", "enforce: [widgets, nodeRecovery]")
+	c.kubectl(t, "label", "node", dead.name(), config.RemovableLabel+"=true")
+	defer c.kubectl(t, "label", "node", dead.name(), config.RemovableLabel+"-")
 	oldPods := c.agentPods(t)
 	r.editValues("image:\n", "image:\n  tag: next\n")
 	for _, block := range r.blocks(operationsGuide, "Upgrade unstale") {
@@ -252,7 +255,9 @@ func TestInstallationGuide(t *testing.T) {
 
 	// The history has outlived the agents and their ConfigMap.
 	c.PatchStatus(t, widgets, "default", "a", `{"status": {"nodes": {"gone": null}}}`)
-	r.run(r.blocks(uninstallGuide, "Undo removals afterward")[0].Text)
+	if out, _ := r.try(r.blocks(uninstallGuide, "Undo removals afterward")[0].Text); !strings.Contains(out, "1 restored, 0 unchanged, 1 not restored") {
+		t.Error("undo must restore the key, and cannot undo the taint")
+	}
 	expect(hasKeys("gone"))
 	r.run(deleteHistory)
 }
