@@ -77,16 +77,16 @@ func repairMachine(f *facts) *stuck.Step {
 func keepControlPlane(f *facts) *stuck.Step {
 	step := &stuck.Step{
 		Action: stuck.RepairMachine,
-		Instruction: rebooting(f) + "Leave the machine on, and repair its kubelet. Too few control plane Nodes are Ready, yet the API server answers, " +
+		Instruction: rebooting(f) + "Leave the machine on, and repair its kubelet. Too few control plane Nodes are known to be working, yet the API server answers, " +
 			"so the API server or etcd may still be running on this machine.",
 		Expect: "Stopping that machine, or removing it from the cluster, can take the whole control plane down.",
 	}
 	switch {
 	case f.State == stuck.Terminating:
 		step.Action = stuck.CheckFinalizer
-		step.Instruction = "Leave the machine on, and let its pods run. This is a control plane Node, and too few others are Ready to form a majority without it. " +
+		step.Instruction = "Leave the machine on, and let its pods run. This is a control plane Node, and too few others are known to be working to form a majority without it. " +
 			"Before you retire it, repair or add control plane Nodes."
-		step.Expect += " Other steps follow once a majority is Ready and not terminating."
+		step.Expect += " Other steps follow once a majority works and is not terminating."
 		step.HelpURL = stuck.HelpURL + "#control-plane-nodes"
 	case f.RenamedTo != "":
 		renamed := checkRenamedHost(f)
@@ -95,6 +95,10 @@ func keepControlPlane(f *facts) *stuck.Step {
 	case f.Outage != "":
 		step.Action, step.HelpURL = stuck.CheckNetwork, stuck.HelpURL+"#many-nodes-at-once"
 		step.Instruction = "Check the network: " + f.Outage + ". " + step.Instruction
+	}
+	if len(f.UnprovenServers) > 0 {
+		step.Instruction += " Check the API server and etcd on " + phrase.List(f.UnprovenServers, maxListedNames) +
+			" too. A Ready Node counts only if its own address is in the EndpointSlice default/kubernetes."
 	}
 	switch {
 	case f.AgentRuns && f.Tainted:

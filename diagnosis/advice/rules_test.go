@@ -191,6 +191,11 @@ func TestNextStep(t *testing.T) {
 	}
 	apiServers := func(addresses ...string) part { return func(f *fixture) { f.APIServers(addresses...) } }
 	unlabeled := host("w", "Unknown", "", "10.0.0.1", "")
+	threeServers := func(f *fixture) {
+		host("w", "Unknown", server, "10.0.0.1", "")(f)
+		host("x", "True", server, "10.0.0.2", "")(f)
+		host("z", "True", server, "10.0.0.3", "")(f)
+	}
 	sliceFails := func(code int, reason metav1.StatusReason) part {
 		return func(f *fixture) {
 			f.Proxy.SetFault(func(r *http.Request) *apiserver.Fault {
@@ -257,7 +262,13 @@ func TestNextStep(t *testing.T) {
 		}}},
 		{name: "API server elsewhere", parts: []part{unlabeled, apiServers("10.0.0.10")}, want: deleteNode, omit: "etcd"},
 		{name: "API server among three", want: deleteNode, says: "etcd",
-			parts: []part{unlabeled, host("x", "True", "", "10.0.0.2", ""), others(1, "True", 0, server), apiServers("10.0.0.1", "10.0.0.2")}},
+			parts: []part{unlabeled, host("x", "True", "", "10.0.0.2", ""), host("z", "True", server, "10.0.0.3", ""), apiServers("10.0.0.1", "10.0.0.2", "10.0.0.3")}},
+		{name: "API server of a Ready Node has stopped", want: "RepairMachine", says: "Check the API server and etcd on x too",
+			parts: []part{threeServers, apiServers("10.0.0.1", "10.0.0.3")}},
+		{name: "API servers of the other two work", want: deleteNode, parts: []part{threeServers, apiServers("10.0.0.2", "10.0.0.3")}},
+		{name: "API servers have no Node's address", want: deleteNode, parts: []part{threeServers, apiServers("192.0.2.1")}},
+		{name: "API servers with a label are forbidden", want: deleteNode,
+			parts: []part{threeServers, apiServers("10.0.0.1"), sliceFails(403, metav1.StatusReasonForbidden)}},
 		{name: "API server shares its address with workers", want: "RepairMachine", says: stayOn,
 			parts: []part{host("w", "Unknown", server, "10.0.0.1", ""), host("x", "True", "", "10.0.0.1", ""), host("z", "True", "", "10.0.0.1", ""), apiServers("10.0.0.1")}},
 		{name: "API servers are forbidden", parts: []part{unlabeled, apiServers("10.0.0.1"), sliceFails(403, metav1.StatusReasonForbidden)}, want: deleteNode},

@@ -3,6 +3,7 @@ package stuck
 import (
 	"context"
 	"net/netip"
+	"slices"
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
@@ -52,13 +53,22 @@ func (c *cluster) markControlPlane() {
 			n.ControlPlane, apiServers[n] = true, apiServers[n] || len(nodes) == 1
 		}
 	}
+	var unproven []string
 	for _, n := range c.nodes {
 		if n.runsAPIServer {
-			apiServers[n] = true
+			// A Ready kubelet does not show that its API server works, so the label counts only if the slice names no Node.
+			apiServers[n] = apiServers[n] || len(owners) == 0
+			if !apiServers[n] && n.isStaying() {
+				unproven = append(unproven, n.Name)
+			}
 		}
 		if n.runsEtcd {
 			etcd[n] = true
 		}
+	}
+	slices.Sort(unproven)
+	for n := range apiServers {
+		n.UnprovenServers = unproven
 	}
 	markPossibleServers(apiServers)
 	markPossibleServers(etcd)
@@ -66,11 +76,10 @@ func (c *cluster) markControlPlane() {
 
 // markPossibleServers sets MayServeAPI for the members that are down or terminating, unless the other Ready ones are a majority.
 // The API server has answered, so it runs somewhere, and so do most members of etcd. Their containers outlive a failed kubelet.
-// A terminating Node never counts as Ready, or each of two could be ended because of the other.
 func markPossibleServers(isCertainByMember map[*Node]bool) {
 	staying := 0
 	for n, isCertain := range isCertainByMember {
-		if isCertain && n.Ready.Status == corev1.ConditionTrue && n.DeletionTime.IsZero() {
+		if isCertain && n.isStaying() {
 			staying++
 		}
 	}
@@ -80,4 +89,9 @@ func markPossibleServers(isCertainByMember map[*Node]bool) {
 			n.MayServeAPI = true
 		}
 	}
+}
+
+// isStaying is false for a terminating Node, or each of two could be ended because of the other.
+func (n *Node) isStaying() bool {
+	return n.Ready.Status == corev1.ConditionTrue && n.DeletionTime.IsZero()
 }

@@ -133,8 +133,11 @@ type Node struct {
 	Karpenter     bool   `json:"-"` // it has KarpenterFinalizer
 	Machine       string `json:"-"` // its Machine, as NAMESPACE/NAME
 	OpenShift     bool   `json:"-"` // that Machine belongs to OpenShift, and not to Cluster API
-	// MayServeAPI is true for a control plane Node that is down or terminating, unless the other Ready ones are a majority.
+	// MayServeAPI is true for a control plane Node that is down or terminating, unless the other working ones are a majority.
 	MayServeAPI bool `json:"-"`
+	// UnprovenServers names the Ready control plane Nodes that do not count toward that majority, because APIServerSlice does not
+	// show that their API servers work. It is sorted.
+	UnprovenServers []string `json:"-"`
 	// OnlyCopies lists the volumes with data that no other existing Node can use. A released one has no claim.
 	OnlyCopies []storage.LocalVolume `json:"-"`
 	// Undrained lists the workload pods that a Terminating Node still runs, as "Pod NAMESPACE/NAME". It is sorted.
