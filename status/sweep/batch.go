@@ -50,7 +50,8 @@ func (r *run) selectBatch(expired []*item) []*item {
 	return batch
 }
 
-// checkHistory reports whether the removal of the items could be recorded. If not, that is the error of the target.
+// checkHistory reports whether the removal of the items could be recorded. If not, that is the error of the target, even
+// without items, because ClearNodes and node recovery do not wait for the history, and would lose their records unnoticed.
 func (r *run) checkHistory(ctx context.Context, items []*item) bool {
 	if r.opts.Undo.History == nil {
 		return true
@@ -59,7 +60,7 @@ func (r *run) checkHistory(ctx context.Context, items []*item) bool {
 	if err == nil {
 		return true
 	}
-	err = fmt.Errorf("nothing is removed, because the history cannot be saved: %w", err)
+	err = fmt.Errorf("sweeps remove nothing, because the history cannot be saved: %w", err)
 	r.addError(err)
 	for _, it := range items {
 		it.decision = verdict.Keep.Because(verdict.Unconfirmed, err.Error())

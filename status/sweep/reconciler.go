@@ -139,7 +139,7 @@ func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) (r
 	}
 
 	expired := run.filterExpired(stale)
-	if selected := run.selectBatch(expired); len(selected) > 0 && run.checkHistory(ctx, selected) {
+	if selected := run.selectBatch(expired); run.checkHistory(ctx, selected) && len(selected) > 0 {
 		if batch := run.confirmBatch(ctx, selected); len(batch.Items) > 0 {
 			outcomes, err := r.store.Remove(ctx, batch)
 			run.recordOutcomes(expired, outcomes, err)

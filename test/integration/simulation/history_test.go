@@ -273,7 +273,7 @@ func TestHistoryStaysWithinItsBound(t *testing.T) {
 		const agents, minutes = 3, 5
 		f.extraConfig = "maxStale: 100%\ngracePeriod: 10s"
 		f.startCluster(agents)
-		framework.Equal(f, f.requests["post removals"]+f.requests["list removals"], 0)
+		framework.Equal(f, f.requests["list removals"], 0)
 		for i := range minutes * 30 {
 			f.addStaleEntries(fmt.Sprint("gone-", i))
 			f.advance(time.Second)
@@ -289,8 +289,10 @@ func TestHistoryStaysWithinItsBound(t *testing.T) {
 		}
 
 		clear(f.requests)
+		saved := sortedKeys(f.removals)
 		f.advance(10 * time.Minute)
-		f.expect(f.hasRequests("post removals", 0), f.hasRequests("list removals", 0))
+		f.expect(f.hasRequests("list removals", 0))
+		framework.Equal(f, sortedKeys(f.removals), saved)
 
 		// A failed prune stops nothing.
 		f.injectOn("delete removals", fault{err: errForbidden})
@@ -346,6 +348,38 @@ func TestSweepsStopWithoutHistory(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestIdleSweepsCheckTheHistory verifies that the loss of the history shows before clearOnStop needs it, although no sweep has
+// anything to remove. That must cost one request for each sweep, however many resources it reads.
+func TestIdleSweepsCheckTheHistory(t *testing.T) {
+	const sweepInterval = 5*time.Minute + 30*time.Second // with the largest jitter
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "clearOnStop: true"
+		for _, name := range numbered("more", 100) {
+			f.createWidget(name)
+		}
+		f.startCluster(1)
+		clear(f.requests)
+		f.advance(2 * sweepInterval)
+		sweeps := f.requests["get widgets"] / len(f.widgets)
+		if checks := f.requests["post removals"]; sweeps < 2 || checks < sweeps || checks > sweeps+1 {
+			f.Errorf("got %d checks in %d complete sweeps", checks, sweeps)
+		}
+		framework.Equal(f, len(f.removals), 0)
+
+		f.injectOn("post removals", fault{err: errNotServed})
+		f.eventually(sweepInterval+time.Minute, f.hasState(v1alpha1.Unavailable))
+		f.inject = nil
+		f.eventually(sweepInterval+time.Minute, f.isReady)
+
+		// Agents that only report have no permission to save.
+		f.reconfigureAll("paused: true")
+		f.advance(time.Minute)
+		clear(f.requests)
+		f.advance(2 * sweepInterval)
+		f.expect(f.hasRequests("post removals", 0))
+	})
 }
 
 // TestFailedSaveStopsSweeps has an API server that accepts the dry run, but cannot store a Removal.

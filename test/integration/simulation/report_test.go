@@ -155,7 +155,7 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 		// Use the hook to inspect every request. It injects no fault.
 		f.inject = func(req request) fault {
 			verb, _, _ := strings.Cut(req.action, " ")
-			isWrite := !slices.Contains([]string{"get", "list", "watch"}, verb)
+			isWrite := !slices.Contains([]string{"get", "list", "watch"}, verb) && !req.dryRun
 			isInactive := slices.Contains(nodes[5:], req.client) // the first five agents are the active set
 			if isWrite && req.action != "patch sweepreports" {
 				f.Errorf("got write %+v, want only patches of the SweepReport", req)

@@ -20,7 +20,7 @@ var agentMutants = []mutant{
 
 	// The history.
 	{"history: a sweep waits until it can be saved", simulation, "TestSweepsStopWithoutHistory",
-		"status/sweep/reconciler.go", " && run.checkHistory(ctx, selected)", ""},
+		"status/sweep/reconciler.go", "run.checkHistory(ctx, selected) && ", ""},
 	{"history: a failed save stops sweeps", simulation, "TestFailedSaveStopsSweeps",
 		"status/undo/history.go", "h.saveErr = err", ""},
 	{"history: a long queue stops sweeps", simulation, "TestHistoryBatches",
