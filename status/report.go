@@ -40,6 +40,8 @@ type TargetReport struct {
 	Resource schema.GroupResource `json:"-"`
 	// PathUsage is the highest usage of each path in any resource. See ReadInfo.
 	PathUsage []PathUsage `json:"-"`
+	// UnplannedActions is the number of upcoming actions on Nodes that are not cordoned. Unlike Upcoming, it has no limit.
+	UnplannedActions int `json:"-"`
 }
 
 // ResourceReport holds the findings for one object or kernel table.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
@@ -52,7 +53,7 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 			upcoming = slices.DeleteFunc(upcoming, func(u v1alpha1.UpcomingAction) bool { return u.Action == string(d.Verdict) })
 		}
 		if d != alreadyDeleted {
-			r.report.AddUpcoming(upcoming...)
+			r.announce(&a.evidence.Node, upcoming)
 		}
 
 		// List again soon after a write, because another action may follow. Also do so after a conflict, but only after
@@ -64,6 +65,15 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 		if !applied && d.Reason != RateLimited { // a rate-limited Node only has to wait
 			r.recordRefusal(name)
 		}
+	}
+}
+
+// announce adds a Node's upcoming actions to the report. Those of a cordoned Node page nobody, because it is probably rebooting
+// as planned.
+func (r *run) announce(node *NodeView, actions []v1alpha1.UpcomingAction) {
+	r.report.AddUpcoming(actions...)
+	if !node.hasTaint(corev1.TaintNodeUnschedulable) {
+		r.report.UnplannedActions += len(actions)
 	}
 }
 

@@ -121,7 +121,7 @@ func (r *run) decideAll(ctx context.Context) (actions []action) {
 		if d.Verdict == Taint || d.Verdict == Untaint || d.Verdict == Prune {
 			actions = append(actions, action{index: i, decision: d, evidence: *e})
 		} else if r.enforces() {
-			r.report.AddUpcoming(upcomingActions(*e, d)...)
+			r.announce(&e.Node, upcomingActions(*e, d))
 		}
 	}
 

@@ -89,7 +89,7 @@ func NewMetrics(version string) *Metrics {
 		owned: gauge("unstale_owned_resources",
 			"Number of resources that this agent owns. Each objects target counts as one resource."),
 		upcoming: gauge("unstale_node_recovery_upcoming_actions",
-			"Number of taints and deletions that this pruner has announced, up to 50. It includes those that wait for a pause by annotation to end."),
+			"Number of taints and deletions that this pruner has announced for Nodes that are not cordoned. It includes those that wait for a pause by annotation to end."),
 
 		durations: factory.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "unstale_sweep_duration_seconds",

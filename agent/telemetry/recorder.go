@@ -167,7 +167,7 @@ func (r *Recorder) SetStatus(target string, current *status.TargetReport) {
 	var owned int64
 	var upcoming int
 	if current != nil {
-		owned, upcoming = current.SweptResources, len(current.Upcoming)
+		owned, upcoming = current.SweptResources, current.UnplannedActions
 	}
 	if target == v1alpha1.RecoveryTarget {
 		metrics.upcoming.Set(float64(upcoming))

@@ -155,7 +155,7 @@ func TestUpcomingActionsAreExported(t *testing.T) {
 	const metric = "unstale_node_recovery_upcoming_actions"
 	m := NewMetrics("test")
 	r := newTestRecorder(m, nil)
-	r.SetStatus(v1alpha1.RecoveryTarget, &status.TargetReport{Result: v1alpha1.Result{Upcoming: make([]v1alpha1.UpcomingAction, 2)}})
+	r.SetStatus(v1alpha1.RecoveryTarget, &status.TargetReport{Result: v1alpha1.Result{Upcoming: make([]v1alpha1.UpcomingAction, 3)}, UnplannedActions: 2})
 	r.SetStatus("nri", newReport("nri"))
 	assertSamples(t, m, metric, metric+" 2")
 	r.SetStatus(v1alpha1.RecoveryTarget, nil)

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -65,6 +66,39 @@ func TestFailedNodeIsNoticedPromptly(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestPlannedRebootPagesNobody verifies that the gauge behind UnstaleNodeRecoveryUpcoming leaves out cordoned Nodes, even if their
+// announcements fill the report. They are still tainted, which has an alert of its own.
+func TestPlannedRebootPagesNobody(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.extraConfig = "nodeRecovery: {confirm: Label, taint: {after: 5m}, maxUnhealthy: 100%}"
+		f.setOptions = setPrunerRole
+		drained := numbered("drained", v1alpha1.MaxUpcoming)
+		f.setReady(corev1.ConditionTrue, append(drained, "pruner", "worker", "failed")...)
+		for _, name := range drained {
+			f.nodes[name].Spec.Taints = []corev1.Taint{{Key: corev1.TaintNodeUnschedulable, Effect: corev1.TaintEffectNoSchedule}}
+		}
+		f.start(time.Hour, "pruner", "worker")
+		f.advance(time.Minute)
+		exports := func(sample string) condition {
+			return func() error {
+
+				return compare(sample, regexp.MustCompile("(?m)^"+sample+"$").MatchString(f.get("pruner", "/metrics")), true)
+
+			}
+		}
+
+		f.setReady(corev1.ConditionUnknown, drained...)
+		f.consistently(2*time.Minute, exports("unstale_node_recovery_upcoming_actions 0"))
+		framework.Equal(f, len(f.report.Status.Target(v1alpha1.RecoveryTarget).Upcoming), len(drained))
+
+		f.setReady(corev1.ConditionUnknown, "failed")
+		f.eventually(time.Minute, exports("unstale_node_recovery_upcoming_actions 1"))
+
+		f.setReady(corev1.ConditionTrue, "failed")
+		f.eventually(5*time.Minute, exports(`unstale_node_recovery_actions_total{action="Taint"} [1-9][0-9]*`))
+	})
 }
 
 // TestNodeRecovery verifies that node recovery survives a failover. One pruner taints a failed Node, and the next one
