@@ -16,6 +16,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -510,6 +512,45 @@ func TestHelpNamesTheMinimumOfMaxStale(t *testing.T) {
 	f.sweep().expect(t, exitFailed, "skipped 1 resource")
 	f.server.PatchStatus(t, apiserver.TopologyAwarePolicies, f.namespace, "default", `{"status": {"nodes": {"gone-e": null}}}`)
 	f.sweep().expect(t, exitOK, "Removed 4 of 4")
+}
+
+// TestSweepOffersOnlyWhatCanBeRestored removes finalizers, which cannot return to a terminating resource.
+func TestSweepOffersOnlyWhatCanBeRestored(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	f.configure("entries:\n" + f.widgetTarget(crd, "finalizers", `paths: [{path: metadata.finalizers, pattern: '^example\.com/on-(.+)$'}]`))
+	apply := func(name, finalizers string, terminating bool) {
+		f.applyWidgetWithMetadata(crd, name, "finalizers: ["+finalizers+"]", "")
+		if terminating {
+			f.startDeletion(crd.GVR(), name)
+		}
+	}
+
+	apply("deleted", "example.com/on-gone-a", true)
+	f.sweep().expect(t, exitOK, "Removed 1 of 1", "1 entry cannot be restored").expectAbsent(t, "unstale undo")
+
+	apply("deleted", "example.com/on-gone-a", true)
+	apply("held", "example.com/on-gone-a, example.com/other", true)
+	apply("staying", "example.com/on-gone-a", false)
+	file := filepath.Join(t.TempDir(), "undo.jsonl")
+	f.sweep("--undo-file", file).expect(t, exitOK, "Removed 3 of 3", "2 entries cannot be restored", "Restore the other 1:  unstale undo "+file)
+	f.run("undo", "--yes", file)
+	framework.Equal(t, f.getWidget(crd, "staying").GetFinalizers(), []string{"example.com/on-gone-a"})
+	framework.Equal(t, f.getWidget(crd, "held").GetFinalizers(), []string{"example.com/other"})
+
+	f.sweep().expect(t, exitOK, "Restore them:").expectAbsent(t, "cannot be restored")
+}
+
+// TestEntriesOfADeletedResourceCannotBeRestored has two targets in the same resources. Whether both remove something depends on
+// which is faster, so the test does not run a sweep.
+func TestEntriesOfADeletedResourceCannotBeRestored(t *testing.T) {
+	removed := func(uid, path, message string) status.ResourceReport {
+		return status.ResourceReport{UID: uid, Terminating: true, Findings: []verdict.Finding{{Path: path, Message: message, Entries: 1, Removed: true}}}
+	}
+	framework.Equal(t, countUnrestorable([]status.TargetReport{
+		{Resources: []status.ResourceReport{removed("deleted", "status.nodes", ""), removed("held", "status.nodes", "")}},
+		{Resources: []status.ResourceReport{removed("deleted", "metadata.finalizers", status.CompletesDeletion), removed("held", "metadata.finalizers", "")}},
+	}), 3)
 }
 
 // TestCommandsAgreeAboutALock has a holder that only another target shows to be deleted, as in the demo, and then one that the agents saw.

@@ -21,6 +21,8 @@ type Sweep struct {
 	Planned []status.TargetReport `json:"-"`
 	// ApprovedKinds divides Approved into entries and objects.
 	ApprovedKinds status.Tally `json:"-"`
+	// Unrestorable is the part of Removed that undo cannot put back.
+	Unrestorable int `json:"-"`
 	// Wide lists every deviation in a row of its own.
 	Wide  bool   `json:"-"`
 	Hints []Hint `json:"-"`
@@ -70,5 +72,8 @@ func (s *Sweep) WriteText(out *Buffer) {
 		approved = Count(s.Approved, "approved object")
 	}
 	out.Printf("Removed %d of %s in context %s.\n", s.Removed, approved, s.Context)
+	if s.Unrestorable > 0 {
+		out.Printf("%s cannot be restored, because the resource was terminating.\n", Count(s.Unrestorable, "entry"))
+	}
 	writeHints(out, s.Hints)
 }
