@@ -36,8 +36,8 @@ func addShowAllFlag(cmd *cobra.Command, showAll *bool) {
 	cmd.Flags().BoolVar(showAll, "all", false, "Also list live entries, and combine no rows")
 }
 
-// printPlan fails if the plan is incomplete, or with --exit-code if an item is not live.
-func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan) error {
+// printPlan fails if the plan is incomplete, or with --exit-code if an item is not live, even in a skipped target.
+func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan, skipped ...status.TargetReport) error {
 	plan.ShowAll = o.showAll
 	if err := plan.Print(cmd.OutOrStdout(), cmd.ErrOrStderr(), o.output); err != nil {
 		return err
@@ -45,7 +45,7 @@ func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan) er
 	if err := checkReports(plan.Targets); err != nil {
 		return err
 	}
-	if o.exitCode && slices.ContainsFunc(plan.Targets, func(t status.TargetReport) bool { return t.NeedsAttention() }) {
+	if o.exitCode && slices.ContainsFunc(slices.Concat(plan.Targets, skipped), func(t status.TargetReport) bool { return t.NeedsAttention() }) {
 		return &exitError{code: exitAttention}
 	}
 	return nil
@@ -100,7 +100,20 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	}
 	c.warnAbout(plan)
 
-	reports := plan.Reports
+	reports, skipped := []status.TargetReport{}, []status.TargetReport{}
+	var stale status.Tally // enforced or not, because a sweep that asks ignores enforce
+	for i, report := range plan.Reports {
+		isSwept := len(args) > 0 || !c.isSweptOnlyByName(&c.targets[i])
+		if isSwept {
+			stale.Add(int(report.Stale), report.Kind == status.KindObjects)
+		}
+		// With --node, the plan is that of the same sweep. Without it, the plan also shows what only agents would remove.
+		if !isSwept && len(o.nodes) > 0 && !report.State.Failed() {
+			skipped = append(skipped, report)
+		} else {
+			reports = append(reports, report)
+		}
+	}
 	coversEverything := len(args) == 0 && len(o.nodes) == 0 && o.scope() == (scan.Scope{})
 	if c.cfg.NodeRecovery != nil && coversEverything {
 		recovery := noderecovery.New(c.cfg.RecoveryOptions(o.userAgent()), c.client, zap.NewNop())
@@ -108,12 +121,6 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	}
 
 	var hints []printer.Hint
-	var stale status.Tally // enforced or not, because a sweep that asks ignores enforce
-	for i, report := range plan.Reports {
-		if len(args) > 0 || !c.isSweptOnlyByName(&c.targets[i]) {
-			stale.Add(int(report.Stale), report.Kind == status.KindObjects)
-		}
-	}
 	if stale.Total() > 0 {
 		sweepArgs := slices.Clone(args)
 		for _, node := range o.nodes {
@@ -122,7 +129,7 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 		hints = append(hints, c.newHint("Remove "+printer.Describe(stale), "sweep", sweepArgs...))
 	}
 	hints = append(hints, c.explainKeptLocks(plan.Reports)...)
-	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
+	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints}, skipped...)
 	return cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))
 }
 
