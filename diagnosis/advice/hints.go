@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
@@ -89,37 +90,39 @@ func (a *Adviser) removeNamed(nodes []*scan.Node, nameOf func(scan.Item) string)
 
 // NodeToExplain returns the node that a scan suggests for why, or "".
 func NodeToExplain(result *scan.Result) string {
-	switch {
-	case result.NeedsAttention():
-		return result.Nodes[0].Name
-	case len(result.BrieflyNotReady) > 0:
+	for _, node := range result.Nodes {
+		// The holder of a lock can be any text, but why takes no flag and no path.
+		if node.NeedsAttention() && !strings.HasPrefix(node.Name, "-") && !strings.Contains(node.Name, "/") {
+			return node.Name
+		}
+	}
+	if len(result.BrieflyNotReady) > 0 {
 		return result.BrieflyNotReady[0]
 	}
 	return ""
 }
 
-// LockToReview returns the first node with a stale item that RemoveAll leaves out, or "". It falls back to an unverified name
-// in such a target, because a sweep can remove the other evidence that the name was a Node.
-func (a *Adviser) LockToReview(result *scan.Result) string {
+// LockToReview returns the first node with an item that only a sweep of its own can remove, or "". result must have been
+// passed to Annotate.
+func LockToReview(result *scan.Result) string {
 	for _, node := range result.Nodes {
-		if slices.ContainsFunc(node.Items, func(item scan.Item) bool { return item.Class == v1alpha1.Stale && !a.isSwept(item) }) {
+		if slices.ContainsFunc(node.Items, func(item scan.Item) bool { return item.SweptOnlyByName && mayBeStale(item.Finding) }) {
 			return node.Name
-		}
-	}
-	for _, guess := range result.PossiblyStale {
-		if i := slices.IndexFunc(guess.Names, isNodeName); i >= 0 && guess.Target != "" && a.Target(guess.Target).SweptOnlyByName {
-			return guess.Names[i]
 		}
 	}
 	return ""
 }
 
-// LockHolders is the counterpart of LockToReview for a plan, which lacks the scan's evidence that a name was a Node. It returns the
-// sorted names that are stale or unverified in a target, and that why accepts.
+// mayBeStale reports whether a finding is stale, or could be if the user says that its name was a Node.
+func mayBeStale(f verdict.Finding) bool {
+	return (f.Class == v1alpha1.Stale || f.Reason == verdict.UnknownName) && isNodeName(f.Key)
+}
+
+// LockHolders is the counterpart of LockToReview for a plan. It returns the sorted names that may be stale in a target.
 func LockHolders(report *status.TargetReport) []string {
 	names := sets.New[string]()
 	for f := range report.Findings() {
-		if (f.Class == v1alpha1.Stale || f.Reason == verdict.UnknownName) && isNodeName(f.Key) {
+		if mayBeStale(f) {
 			names.Insert(f.Key)
 		}
 	}

@@ -48,19 +48,24 @@ type Target struct {
 	Argument string
 	// Preset and ManualStep are those of the target's preset, if it has one.
 	Preset, ManualStep string
-	ReportOnly         bool
+	// Impact is that of the preset with a target of this name, so that it also applies to an adapted copy.
+	Impact     string
+	ReportOnly bool
 	// SweptOnlyByName is true if the target waits long, because the node might return.
 	SweptOnlyByName bool
 }
 
-// Annotate sets the next step of each node and hung deletion, and the advice for each item.
+// Annotate sets the next step of each node and hung deletion, the advice for each item, and the impact of each lock.
 func (a *Adviser) Annotate(result *scan.Result) {
 	cluster := Cluster{Complete: result.Complete, HasNodeRecovery: a.hasNodeRecovery()}
 	for _, n := range result.Nodes {
 		n.NextStep = a.withCommand(NextStep(&n.Node, n.Storage, cluster))
 		for i := range n.Items {
-			n.Items[i].Advice = a.forItem(n, &n.Items[i])
-			n.Items[i].SweptOnlyByName = a.Target(n.Items[i].Target).SweptOnlyByName
+			item, target := &n.Items[i], a.Target(n.Items[i].Target)
+			item.Advice, item.SweptOnlyByName = a.forItem(n, item), target.SweptOnlyByName
+			if j := slices.Index(n.Blocks, item.Lock()); j >= 0 && item.IsLock {
+				n.Blocks[j].Impact = target.Impact
+			}
 		}
 	}
 	for i := range result.HungDeletions {
@@ -194,7 +199,7 @@ func question(node *scan.Node, name string) string {
 		"To keep the entry and silence the scan, annotate its object with " + keepSetting + "."
 }
 
-// forTargets returns the sweeps that must name the node: those of stale locks, and those that trust an unverified name.
+// forTargets returns the sweeps that must name the node: those of locks, and those that trust another unverified name.
 func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Advice) {
 	seen, targets := sets.New[string](), sets.New[string]()
 	for _, item := range node.Items {
@@ -202,17 +207,20 @@ func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Adv
 		isGuess := item.IfNode.Verdict == verdict.Remove
 		switch {
 		case !isGuess && item.Class != v1alpha1.Stale:
+		case isGuess && item.IsLock:
+			if signOfLife(node) == "" {
+				locks = append(locks, Advice{askAboutHolder(node, name) + release(&item), []string{a.Sweep(target.Argument, "--node="+name)}})
+			}
 		case !target.SweptOnlyByName:
 			if isGuess {
 				targets.Insert(target.Argument)
 			}
 		case !seen.Has(item.Target):
 			seen.Insert(item.Target)
-			text := fmt.Sprintf("A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release %s:", item.Target)
 			if isGuess {
-				guesses = append(guesses, Advice{text, []string{a.Sweep(target.Argument, "--node="+name)}})
+				guesses = append(guesses, Advice{release(&item), []string{a.Sweep(target.Argument, "--node="+name)}})
 			} else {
-				locks = append(locks, Advice{text, []string{a.Sweep(target.Argument, "--node="+cmp.Or(item.NodeName, item.Key))}})
+				locks = append(locks, Advice{release(&item), []string{a.Sweep(target.Argument, "--node="+cmp.Or(item.NodeName, item.Key))}})
 			}
 		}
 	}
@@ -220,6 +228,22 @@ func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Adv
 		guesses = append(guesses, Advice{"Review and confirm the removal:", []string{a.Sweep(append(sets.List(targets), "--node="+name)...)}})
 	}
 	return locks, guesses
+}
+
+func askAboutHolder(node *scan.Node, name string) string {
+	if wasNode(node, name) {
+		return ""
+	}
+	return "Only you can tell whether " + name + " was a node of this cluster. If it was not, leave the lock, because someone may have taken it on purpose. " +
+		"If it was, check its machine. "
+}
+
+func release(item *scan.Item) string {
+	what := item.Target
+	if item.IsLock {
+		what = "the " + item.Lock().String()
+	}
+	return "A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release " + what + ":"
 }
 
 // forGuesses returns the steps for the locations that discovery has found.

@@ -173,8 +173,8 @@ func (s *search) recordRead(name string, err error) {
 // addNodes creates the nodes of the result from the evidence, and counts the items of the targets.
 func (s *search) addNodes(ctx context.Context, items []Item, found *stuck.Result) error {
 	for _, item := range items {
-		if item.isLock && item.Reason == verdict.NodeExists {
-			found.AddLock(s.Tracker.Lookup(item.Key).Node, item.lock())
+		if item.IsLock && item.Reason == verdict.NodeExists {
+			found.AddLock(s.Tracker.Lookup(item.Key).Node, item.Lock())
 		}
 	}
 	g := groupByNode(evidence{

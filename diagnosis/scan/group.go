@@ -206,14 +206,15 @@ func (g *grouping) assignStorage() []storage.Finding {
 	return findings
 }
 
-// assignItems adds the items to their nodes. It returns the unverified ones instead, as one guess for each target.
+// assignItems adds the items to their nodes. It returns the unverified ones instead, as one guess for each target, except for locks.
+// A lock blocks the other nodes whether or not its holder was a Node.
 func (g *grouping) assignItems(items []Item) []Guess {
 	unverified := map[string]*Guess{} // by target
 	for _, item := range items {
 		isSilenced := item.Reason == verdict.KeptByAnnotation && !item.blocksDeletion()
 		switch {
 		case g.only == nil && (item.Class == v1alpha1.Live || isSilenced):
-		case g.only != nil || item.Class != v1alpha1.Unverified:
+		case g.only != nil || item.Class != v1alpha1.Unverified || item.isLockWithoutNode():
 			node := g.nodeOf(item.Key)
 			names := slices.Concat([]string{item.Key, node.Name}, node.Aliases)
 			if i := slices.IndexFunc(names, g.exactNames.Has); i >= 0 {
@@ -240,15 +241,14 @@ func (g *grouping) assignItems(items []Item) []Guess {
 	return guesses
 }
 
-// assignSelectors adds the pods that select a missing hostname to the node that had it, if other evidence or the user has named
-// that node.
+// assignSelectors adds the pods that select a missing hostname to the node of that name. They are no evidence that it was a Node.
 func (g *grouping) assignSelectors() {
 	for _, hostname := range slices.Sorted(maps.Keys(g.found.ByMissingHostname)) {
 		name := hostname
 		if candidates := g.fullNames[hostname]; len(candidates) == 1 {
 			name = candidates[0]
 		}
-		if isKnown := g.byName[name] != nil || g.exactNames.Has(name); isKnown && !g.exists(hostname) {
+		if !g.exists(hostname) {
 			node := g.nodeOf(name)
 			node.SelectedBy = append(node.SelectedBy, g.found.ByMissingHostname[hostname]...)
 		}
@@ -267,7 +267,8 @@ func (g *grouping) result() (nodes []*Node, wanted map[string]*Node) {
 	return g.nodes, wanted
 }
 
-// addBlocks adds the pods that wait for the node or its storage, and the locks and terminating objects of a deleted node.
+// addBlocks adds the pods that wait for the node or its storage, the locks of a name that is no Node, and the terminating
+// objects of a deleted node.
 func (n *Node) addBlocks() {
 	seen := sets.New(n.Blocks...)
 	add := func(blocked stuck.Blocked) {
@@ -296,8 +297,8 @@ func (n *Node) addBlocks() {
 	for _, item := range n.Items {
 		if item.blocksDeletion() {
 			addDeletion(item.Object, true)
-		} else if item.isLock && item.Class == v1alpha1.Stale {
-			add(item.lock())
+		} else if item.isLockWithoutNode() {
+			add(item.Lock())
 		}
 	}
 	for _, mention := range n.Mentions {

@@ -31,7 +31,7 @@ type Result struct {
 	Targets []Target `json:"targets"`
 	// Storage lists the storage objects of the nodes above. They are never removed.
 	Storage []storage.Finding `json:"storage"`
-	// PossiblyStale lists what discovery has found, and the unverified items of targets, sorted by resource.
+	// PossiblyStale lists what discovery has found, and the unverified items of targets other than locks, sorted by resource.
 	PossiblyStale []Guess `json:"possiblyStale"`
 	// HungDeletions lists those that Nodes does not explain, oldest first. With Options.Node, it has those of the objects that
 	// mention the name, if no Node has it. Otherwise, it omits the resources in which a target has attributed
@@ -143,8 +143,9 @@ type Item struct {
 	Advice string `json:"advice,omitempty"`
 	// SweptOnlyByName is true if a sweep skips the target unless the user names it. Package advice sets it.
 	SweptOnlyByName bool `json:"-"`
+	// IsLock is true if the target is a lock.
+	IsLock bool `json:"-"`
 
-	isLock bool
 	copies []string // the resources of other API groups that serve the same object
 }
 
@@ -153,7 +154,12 @@ func (i *Item) blocksDeletion() bool {
 	return i.Terminating && (i.Path == "" || i.Path == document.FinalizersPath)
 }
 
-func (i *Item) lock() stuck.Blocked {
+func (i *Item) isLockWithoutNode() bool {
+	return i.IsLock && i.Class != v1alpha1.Live && i.Reason != verdict.Unconfirmed
+}
+
+// Lock returns the item as it appears in Node.Blocks, if it is a lock.
+func (i *Item) Lock() stuck.Blocked {
 	return stuck.Blocked{Kind: i.Kind, Namespace: i.Namespace, Name: i.Name, Lock: true}
 }
 
@@ -179,7 +185,7 @@ type Guess struct {
 	Resource string `json:"resource"`
 	// Target is empty for a discovered location.
 	Target string `json:"target,omitempty"`
-	// Object names the object if a target has all of the names in one, for example "DaemonSet kube-system/kured".
+	// Object names the object if a target has all of the names in one, for example "GPUPool default/main".
 	Object string `json:"object,omitempty"`
 	// Location describes the objects and the path for display.
 	Location string   `json:"location"`

@@ -95,7 +95,7 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, summa
 					Terminating: r.Terminating || finding.Reason == verdict.DeletionInProgress,
 				},
 				Finding: finding,
-				isLock:  target.Lock,
+				IsLock:  target.Lock,
 			})
 		}
 	}

@@ -204,6 +204,8 @@ type Blocked struct {
 	Possibly bool `json:"possibly,omitempty"`
 	// Lock is true if the object has a lock that the node holds, so that other nodes cannot take it.
 	Lock bool `json:"lock,omitempty"`
+	// Impact says in one sentence what the lock stops, if a preset knows that. Package advice sets it.
+	Impact string `json:"impact,omitempty"`
 }
 
 // BlockedPod returns a pod that cannot make progress.

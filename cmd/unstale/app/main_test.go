@@ -225,6 +225,7 @@ func emptyServer(t *testing.T) *apiserver.Server {
 			volumeAttachments,
 			{Version: "v1", Resource: "persistentvolumes"},
 			{Version: "v1", Resource: "persistentvolumeclaims"},
+			daemonSets,
 			{Group: "apps", Version: "v1", Resource: "deployments"},
 			{Group: "batch", Version: "v1", Resource: "jobs"},
 		} {

@@ -177,7 +177,6 @@ func TestKuredPresetKeepsPause(t *testing.T) {
 // derives from the release, and reads no DaemonSet without a lock.
 func TestKuredPresetFindsAnyRelease(t *testing.T) {
 	server := emptyServer(t)
-	t.Cleanup(func() { deleteAll(t, server, daemonSets) })
 	server.CreateNodes(t, presets.LiveNodes...)
 	namespace := server.Namespace(t)
 	kubeconfig := "--kubeconfig=" + server.Proxy(t).Kubeconfig(t)
@@ -187,7 +186,7 @@ func TestKuredPresetFindsAnyRelease(t *testing.T) {
 
 	counts := scanCounts(t, kubeconfig)
 	framework.Equal(t, counts.Counts, v1alpha1.Counts{Live: counts.Live, Unverified: 1})
-	runCLI(t, kubeconfig).expect(t, exitOK, "Possibly stale", "ops-kured").expectAbsent(t, "rebooting", "paused", "--node")
+	runCLI(t, kubeconfig).expect(t, exitOK, "lost-1  not found", "ops-kured").expectAbsent(t, "Possibly stale", "rebooting", "paused", "--node")
 	runCLI(t, "why", "lost-1", kubeconfig).expect(t, exitOK, "ops-kured", "unstale sweep kured --node=lost-1 ").expectAbsent(t, "/rebooting", "paused")
 	runCLI(t, "plan", "kured", "--trusted", "-o", "json", kubeconfig).expect(t, exitOK, "ops-kured", "NodeNotFound").expectAbsent(t, `"idle"`)
 }

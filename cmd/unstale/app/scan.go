@@ -94,7 +94,7 @@ const reviewLock = "Review a kept lock"
 
 func (c *cluster) scanHints(result *scan.Result, wide bool) (hints []printer.Hint) {
 	adviser, explained := c.adviser(), advice.NodeToExplain(result)
-	lock := adviser.LockToReview(result)
+	lock := advice.LockToReview(result)
 	if explained != "" && explained != lock {
 		hints = append(hints, c.newHint("Explain a node", "why", explained))
 	}

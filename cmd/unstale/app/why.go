@@ -95,8 +95,9 @@ func (c *cluster) adviser() *advice.Adviser {
 		Reports: c.freshReports(),
 		Target: func(name string) advice.Target {
 			target := c.target(name)
-			t := advice.Target{Argument: argumentFor(target), ReportOnly: target.ReportOnly, SweptOnlyByName: c.isSweptOnlyByName(target)}
-			if preset, _ := presetForTarget(name); target.FromPreset {
+			preset, _ := presetForTarget(name)
+			t := advice.Target{Argument: argumentFor(target), Impact: preset.Impact, ReportOnly: target.ReportOnly, SweptOnlyByName: c.isSweptOnlyByName(target)}
+			if target.FromPreset {
 				t.Preset, t.ManualStep = preset.Name, preset.ManualStep
 			}
 			return t

@@ -124,14 +124,14 @@ func TestWhyDuringIncident(t *testing.T) {
 			f.applyLabeled("v1", "Pod", pod, "", "spec: {nodeSelector: {kubernetes.io/hostname: "+hostname+"}, containers: [{name: c, image: none}]}")
 		}
 		scan := func() result { return runCLI(t, "-o", "wide", "--kubeconfig", f.kubeconfig).expect(t, exitOK) }
-		scan().expectAbsent(t, "/mon-", "rack-1", "rakc-1")
+		scan().expect(t, exitOK, "Node rack-1 does not exist", "/mon-a", "Node rakc-1 does not exist", "/mon-b").expectAbsent(t, "/mon-c")
 		why("rakc-1").expect(t, exitOK, "does not exist", "/mon-b", "typo")
 		why("well-1").expectAbsent(t, "/mon-")
 
 		f.createReport()
 		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
 			`{"status": {"deletedNodes": [{"name": "store-1", "hostname": "rack-1", "deletionTime": "2020-01-01T00:00:00Z"}]}}`)
-		scan().expect(t, exitOK, "store-1", "/mon-a").expectAbsent(t, "/mon-b", "/mon-c")
+		scan().expect(t, exitOK, "Node store-1 (also rack-1) is deleted", "/mon-a").expectAbsent(t, "Node rack-1", "/mon-c")
 		framework.Equal(t, step("store-1").Action, stuck.ChangeSelector)
 		f.server.Delete(t, apiserver.Pods, f.namespace, "mon-a")
 		why("store-1").expectAbsent(t, "Next step")

@@ -192,7 +192,11 @@ func (s *Scan) writeStuck(out *Buffer, node *scan.Node) {
 	}
 	var blocks, pods, volumes []string
 	for _, blocked := range node.Blocks {
-		blocks = append(blocks, blocked.String())
+		line := blocked.String()
+		if blocked.Lock {
+			line += ", which this node holds. " + cmp.Or(blocked.Impact, "No other node can take it.")
+		}
+		blocks = append(blocks, line)
 	}
 	writeList(out, "Blocks:", first(blocks))
 
@@ -233,6 +237,12 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 	locations := map[group][]string{}
 	for _, item := range node.Items {
 		location := strings.TrimSuffix(item.Object.String()+", "+item.Path, ", ")
+		if item.IsLock {
+			if item.IfNode.Verdict == verdict.Remove { // it is listed under Blocks, and the next step says why it stays
+				continue
+			}
+			location = item.Lock().String()
+		}
 		if item.Reason == verdict.NodeExists {
 			if slices.ContainsFunc(s.Targets, func(t scan.Target) bool { return t.Name == item.Target && t.Mode != v1alpha1.Enforce }) {
 				item.Target += ", report only"
