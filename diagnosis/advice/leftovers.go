@@ -159,7 +159,7 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 		add(": "+sign, nil)
 	}
 	if len(guesses) > 0 {
-		add(": "+question(node, name), nil)
+		add(": "+question(node, name, objectsInQuestion(node, result.PossiblyStale)), nil)
 	}
 	return append(all, guesses...)
 }
@@ -185,15 +185,44 @@ func wasNode(node *scan.Node, name string) bool {
 	return node.State == stuck.Deleted && name == node.Name
 }
 
-// question returns what the operator must decide before acting on a guess.
-func question(node *scan.Node, name string) string {
-	text := "Only you can tell: was " + name + " a node of this cluster, and does the product still need its entry? "
+// objectsInQuestion names the objects that the guesses of ForLeftovers would change, because the node may also have entries
+// that are certainly stale.
+func objectsInQuestion(node *scan.Node, guesses []scan.Guess) string {
+	objects := sets.New[string]()
+	for _, item := range node.Items {
+		if item.IfNode.Verdict == verdict.Remove && !item.IsLock {
+			objects.Insert(item.Object.String())
+		}
+	}
+	for _, guess := range guesses {
+		for _, object := range guess.Objects {
+			objects.Insert(object.String())
+		}
+	}
+	for _, mention := range node.Mentions {
+		if mention.Finalizer != "" && mention.Terminating {
+			objects.Insert(mention.String())
+		}
+	}
+	if len(objects) == 0 { // the advice is that of editByHand, so there are only mentions
+		return "the objects above"
+	}
+	const maxListed = 3
+	if len(objects) > maxListed { // a guess does not name all of its objects, so they cannot be counted
+		return strings.Join(sets.List(objects)[:maxListed], ", ") + " and others"
+	}
+	return strings.Join(sets.List(objects), ", ")
+}
+
+// question returns what the operator must decide before acting on a guess about the given objects.
+func question(node *scan.Node, name, objects string) string {
+	text := "Only you can tell: was " + name + " a node of this cluster, and does the product still need its entry in " + objects + "? "
 	if name != node.Name {
 		text += "This alias can also mean something else, such as a node pool. "
 	}
 	text += "Go on only if it was a node, and the entry is not needed."
 	if wasNode(node, name) {
-		text = "Only you can tell whether the product still needs the entry of this deleted node. Go on only if it does not."
+		text = "Only you can tell whether the product still needs the entry of this deleted node in " + objects + ". Go on only if it does not."
 	}
 	return text + " Check that the entry belongs to this cluster: another cluster can have a node of the same name. " +
 		"To keep the entry and silence the scan, annotate its object with " + keepSetting + "."

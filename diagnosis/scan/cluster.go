@@ -399,6 +399,7 @@ func (s *search) addGuessesOfNode(resource kube.APIResource, locations []Locatio
 				Location:   location.Describe(resource),
 				Names:      []string{s.Node},
 				Entries:    entries,
+				Objects:    location.wantedObjects(resource),
 				OtherNames: len(others),
 				Manual:     location.manualStep(resource, s.Node, spared),
 			})

@@ -103,6 +103,17 @@ func (l *Location) Describe(resource kube.APIResource) string {
 	return resource.Resource + ", " + path
 }
 
+// wantedObjects returns the first few objects that have the wanted name at the location, sorted.
+func (l *Location) wantedObjects(resource kube.APIResource) (objects []Object) {
+	keys := slices.Compact(slices.SortedFunc(slices.Values(l.wanted.objects), func(a, b types.NamespacedName) int {
+		return strings.Compare(a.String(), b.String())
+	}))
+	for _, key := range keys[:min(len(keys), maxObjects)] {
+		objects = append(objects, Object{Resource: resource.String(), Kind: resource.Kind, Namespace: key.Namespace, Name: key.Name})
+	}
+	return objects
+}
+
 // manualStep returns nil if a generated target would remove the wanted name from the location, and nothing else. spared
 // is true if the resource also has the name in entries that must stay.
 func (l *Location) manualStep(resource kube.APIResource, name string, spared bool) *ManualStep {
@@ -122,11 +133,8 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 
 	step := &ManualStep{}
 	var objects []string
-	keys := slices.Compact(slices.SortedFunc(slices.Values(l.wanted.objects), func(a, b types.NamespacedName) int {
-		return strings.Compare(a.String(), b.String())
-	}))
-	for _, key := range keys[:min(len(keys), maxObjects)] {
-		object := Object{Resource: resource.String(), Kind: resource.Kind, Namespace: key.Namespace, Name: key.Name}
+	wanted := l.wantedObjects(resource)
+	for _, object := range wanted {
 		objects = append(objects, object.String())
 		switch {
 		case l.ReportOnly != nil || l.Machines || held:
@@ -141,7 +149,7 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 	list := strings.Join(objects, ", ")
 	switch {
 	case l.ReportOnly != nil:
-		step.Instruction = "For " + list + ", the preset " + l.ReportOnly.Preset + " has a manual step: " + FillManualStep(l.ReportOnly.ManualStep, name, keys[0].Name)
+		step.Instruction = "For " + list + ", the preset " + l.ReportOnly.Preset + " has a manual step: " + FillManualStep(l.ReportOnly.ManualStep, name, wanted[0].Name)
 		return step
 	case l.Machines:
 		step.Instruction = "Check the machine of " + list + " at its provider. Delete the object only if that machine is gone or unwanted."

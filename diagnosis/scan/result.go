@@ -192,6 +192,8 @@ type Guess struct {
 	Names    []string `json:"names"`
 	// Entries is the number of entries or objects with these names.
 	Entries int `json:"entries"`
+	// Objects is set only with Options.Node. It lists the first five objects that have the name.
+	Objects []Object `json:"-"`
 	// OtherNames is set only with Options.Node. It is the number of other names without a Node that the targets which init generates
 	// for the resource would cover.
 	OtherNames int `json:"otherNames,omitempty"`

@@ -85,6 +85,23 @@ func TestNoTargetForWhatAPresetOnlyReports(t *testing.T) {
 	bare("init", skyhooks.Name()).expect(t, exitOK, "path: status.nodeState", "Upgrade the operator").expectAbsent(t, "path: status.nodePriority")
 }
 
+// TestQuestionNamesItsObject has a deleted node with one entry that is stale, one that is a guess, and one that is history.
+func TestQuestionNamesItsObject(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installOwnWidgets()
+	lost := apiserver.Unique("node") // a guess must resemble the names of the Nodes
+	f.addKeys(lost)
+	nodes := fmt.Sprintf("nodes: [%s, %s, %s]", f.nodes[0], f.nodes[1], lost)
+	f.applyWidget(crd, "pool", "status: {"+nodes+"}")
+	f.applyWidget(crd, "backup", "status: {phase: Completed, "+nodes+"}")
+	want := "the entry of this deleted node in Widget " + f.namespace + "/pool. Go on"
+	f.run("why", lost, "-n", f.namespace).expect(t, exitOK, "A sweep would remove:", "/backup", want)
+
+	// The same holds for an unverified name in a target.
+	f.configure("entries:\n" + f.policyTarget(""))
+	f.run("why", "gone-b", "-n", f.namespace).expect(t, exitOK, "its entry in TopologyAwarePolicy "+f.namespace+"/default? ")
+}
+
 func TestWhyFoldsStatistics(t *testing.T) {
 	f := newFixture(t)
 	f.configure("")
