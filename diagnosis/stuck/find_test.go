@@ -111,7 +111,7 @@ func TestDeadNodes(t *testing.T) {
 		Resources: []string{"nodes", "pods", "persistentvolumes", "persistentvolumeclaims", "volumeattachments"},
 		Verbs:     []string{"list"},
 	})
-	f.Server.WaitForNodeAccess(t, "reader", "list")
+	f.Server.WaitForNodeAccess(t, "reader")
 	const (
 		attachments = ", attachment db-0, attachment shared, attachment single"
 		dead        = "dead Unknown, db-0, finished-held example.com/hold, finished-with-claim, web" + attachments +

@@ -46,7 +46,7 @@ metadata: {name: %[1]s}
 roleRef: {kind: ClusterRole, name: %[2]s}
 subjects: [{kind: User, name: %[1]s}]
 `, user, role.GetName()))
-	server.WaitForNodeAccess(t, user, "list")
+	server.WaitForNodeAccess(t, user)
 	return user
 }
 

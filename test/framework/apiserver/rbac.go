@@ -97,11 +97,11 @@ func (s *Server) Grant(t testing.TB, user string, rules ...rbacv1.PolicyRule) (r
 	}
 }
 
-// WaitForNodeAccess blocks until the user may perform the verb on Nodes. Call it after applying a ClusterRole and its
+// WaitForNodeAccess blocks until the user may list Nodes. Call it after applying a ClusterRole and its
 // binding, because the authorizer observes RBAC objects asynchronously.
-func (s *Server) WaitForNodeAccess(t testing.TB, user, verb string) {
+func (s *Server) WaitForNodeAccess(t testing.TB, user string) {
 	t.Helper()
-	rule := rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"nodes"}, Verbs: []string{verb}}
+	rule := rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"nodes"}, Verbs: []string{"list"}}
 	s.waitForAccess(t, user, rule, accessAllowed)
 }
 
@@ -183,9 +183,9 @@ func newAccessReviewSpec(user string, rule rbacv1.PolicyRule) (map[string]any, e
 	return map[string]any{"user": user, "resourceAttributes": attributes}, nil
 }
 
-// WriteKubeconfig writes the address, token and impersonation settings of c to a temporary kubeconfig, and returns its
+// writeKubeconfig writes the address, token and impersonation settings of c to a temporary kubeconfig, and returns its
 // path.
-func WriteKubeconfig(t testing.TB, c *rest.Config) string {
+func writeKubeconfig(t testing.TB, c *rest.Config) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "kubeconfig")
 	config := clientcmdapi.NewConfig()

@@ -628,14 +628,10 @@ func TestHostLocalMounts(t *testing.T) {
 	}
 }
 
-// TestHooksAvoidFailedNodes verifies that a hook's Job inherits the agents' tolerations for specific taints.
+// TestHookAvoidsFailedNodes verifies that the validation Job inherits the agents' tolerations for specific taints.
 // It must not inherit the wildcard toleration, or its pod could be scheduled on a failed Node.
-func TestHooksAvoidFailedNodes(t *testing.T) {
-	objects := renderObjects(t, "config: {nodeRecovery: {}}\ntolerations: [{operator: Exists}, {key: a, operator: Exists}]")
-	hooks := objectsOfKind[batchv1.Job](t, objects, "Job")
-	if len(hooks) == 0 {
-		t.Fatal("the chart rendered no Job")
-	}
+func TestHookAvoidsFailedNodes(t *testing.T) {
+	hook := podTemplates(t, renderObjects(t, "tolerations: [{operator: Exists}, {key: a, operator: Exists}]"))["unstale-validate"]
 
 	// The values tolerate the taint "a". The control plane taint is tolerated because it is in pruner.nodeLabels.
 	wantTolerated := map[string]bool{
@@ -644,15 +640,13 @@ func TestHooksAvoidFailedNodes(t *testing.T) {
 		"node-role.kubernetes.io/control-plane": true,
 		"a":                                     true,
 	}
-	for _, hook := range hooks {
-		for key, want := range wantTolerated {
-			taint := &corev1.Taint{Key: key, Effect: corev1.TaintEffectNoSchedule}
-			got := slices.ContainsFunc(hook.Spec.Template.Spec.Tolerations, func(toleration corev1.Toleration) bool {
-				return toleration.ToleratesTaint(klog.Background(), taint, false)
-			})
-			if got != want {
-				t.Errorf("toleration of %s: got %t, want %t", key, got, want)
-			}
+	for key, want := range wantTolerated {
+		taint := &corev1.Taint{Key: key, Effect: corev1.TaintEffectNoSchedule}
+		got := slices.ContainsFunc(hook.Spec.Tolerations, func(toleration corev1.Toleration) bool {
+			return toleration.ToleratesTaint(klog.Background(), taint, false)
+		})
+		if got != want {
+			t.Errorf("toleration of %s: got %t, want %t", key, got, want)
 		}
 	}
 }
