@@ -74,7 +74,7 @@ type Target struct {
 	ClearOnStop bool `json:"clearOnStop,omitempty"`
 
 	// Lock declares that each entry or object is a lock, which other nodes wait for. A scan then reports it as blocked if
-	// its node is down or deleted. It has no effect on removals.
+	// its node is down, or if no Node has the name of its holder. It has no effect on removals.
 	Lock bool `json:"lock,omitempty"`
 
 	// Objects is nil for a target of entries.

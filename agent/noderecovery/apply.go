@@ -68,8 +68,8 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 	}
 }
 
-// announce adds a Node's upcoming actions to the report. Those of a cordoned Node page nobody, because it is probably rebooting
-// as planned.
+// announce adds a Node's upcoming actions to the report. A cordoned Node is probably rebooting as planned, so its actions do not
+// count toward the alert.
 func (r *run) announce(node *NodeView, actions []v1alpha1.UpcomingAction) {
 	r.report.AddUpcoming(actions...)
 	if !node.hasTaint(corev1.TaintNodeUnschedulable) {

@@ -91,7 +91,7 @@ func (a *Adviser) removeNamed(nodes []*scan.Node, nameOf func(scan.Item) string)
 // NodeToExplain returns the node that a scan suggests for why, or "".
 func NodeToExplain(result *scan.Result) string {
 	for _, node := range result.Nodes {
-		// The holder of a lock can be any text, but why takes no flag and no path.
+		// The holder of a lock can be any text, but the why command rejects a name that starts with a dash or has a slash.
 		if node.NeedsAttention() && !strings.HasPrefix(node.Name, "-") && !strings.Contains(node.Name, "/") {
 			return node.Name
 		}

@@ -228,7 +228,7 @@ func question(node *scan.Node, name, objects string) string {
 		"To keep the entry and silence the scan, annotate its object with " + keepSetting + "."
 }
 
-// forTargets returns the sweeps that must name the node: those of locks, and those that trust another unverified name.
+// forTargets returns the sweeps that must name the node: those of locks, and those that remove other unverified items.
 func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Advice) {
 	seen, targets := sets.New[string](), sets.New[string]()
 	for _, item := range node.Items {

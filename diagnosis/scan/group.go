@@ -206,8 +206,8 @@ func (g *grouping) assignStorage() []storage.Finding {
 	return findings
 }
 
-// assignItems adds the items to their nodes. It returns the unverified ones instead, as one guess for each target, except for locks.
-// A lock blocks the other nodes whether or not its holder was a Node.
+// assignItems adds the items to their nodes. It returns the unverified ones instead, as one guess for each target. An unverified
+// lock is no guess, because it blocks the other nodes whether or not its holder was a Node.
 func (g *grouping) assignItems(items []Item) []Guess {
 	unverified := map[string]*Guess{} // by target
 	for _, item := range items {

@@ -154,6 +154,7 @@ func (i *Item) blocksDeletion() bool {
 	return i.Terminating && (i.Path == "" || i.Path == document.FinalizersPath)
 }
 
+// isLockWithoutNode is false for an unconfirmed item, because its Node could not be looked up and may exist.
 func (i *Item) isLockWithoutNode() bool {
 	return i.IsLock && i.Class != v1alpha1.Live && i.Reason != verdict.Unconfirmed
 }

@@ -74,7 +74,7 @@ func (c *cluster) markControlPlane() {
 	markPossibleServers(etcd)
 }
 
-// markPossibleServers sets MayServeAPI for the members that are down or terminating, unless the other Ready ones are a majority.
+// markPossibleServers sets MayServeAPI for the members that are down or terminating, unless the other working ones are a majority.
 // The API server has answered, so it runs somewhere, and so do most members of etcd. Their containers outlive a failed kubelet.
 func markPossibleServers(isCertainByMember map[*Node]bool) {
 	staying := 0

@@ -50,8 +50,8 @@ func (r *run) selectBatch(expired []*item) []*item {
 	return batch
 }
 
-// checkHistory reports whether the removal of the items could be recorded. If not, that is the error of the target, even
-// without items, because ClearNodes and node recovery do not wait for the history, and would lose their records unnoticed.
+// checkHistory reports whether the removal of the items could be recorded. If not, that is the error of the target. It also checks
+// without items, because ClearNodes and node recovery do not wait for the history, and would otherwise lose their records unnoticed.
 func (r *run) checkHistory(ctx context.Context, items []*item) bool {
 	if r.opts.Undo.History == nil {
 		return true

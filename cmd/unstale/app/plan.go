@@ -103,11 +103,12 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	reports, skipped := []status.TargetReport{}, []status.TargetReport{}
 	var stale status.Tally // enforced or not, because a sweep that asks ignores enforce
 	for i, report := range plan.Reports {
-		isSwept := len(args) > 0 || !c.isSweptOnlyByName(&c.targets[i])
+		isSwept := c.namesTargets || !c.isSweptOnlyByName(&c.targets[i])
 		if isSwept {
 			stale.Add(int(report.Stale), report.Kind == status.KindObjects)
 		}
 		// With --node, the plan is that of the same sweep. Without it, the plan also shows what only agents would remove.
+		// A failed target always stays, so that its error is shown.
 		if !isSwept && len(o.nodes) > 0 && !report.State.Failed() {
 			skipped = append(skipped, report)
 		} else {

@@ -73,7 +73,7 @@ func (s *Sweep) WriteText(out *Buffer) {
 	}
 	out.Printf("Removed %d of %s in context %s.\n", s.Removed, approved, s.Context)
 	if s.Unrestorable > 0 {
-		out.Printf("%s cannot be restored, because the resource was terminating.\n", Count(s.Unrestorable, "entry"))
+		out.Printf("%s cannot be restored, because the deletion of a resource cannot be undone.\n", Count(s.Unrestorable, "entry"))
 	}
 	writeHints(out, s.Hints)
 }
