@@ -12,6 +12,7 @@ import (
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/stuck"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status/document"
 )
 
@@ -88,6 +89,8 @@ func (a *Adviser) forItem(node *scan.Node, item *scan.Item) string {
 	target := a.Target(item.Target)
 	isOtherName := item.Reason == verdict.UnknownName && item.IfNode.Reason == "" // unverified, and not the one that was asked for
 	switch {
+	case item.IsLock && reason == verdict.UnknownName && !isNodeName(item.Key):
+		return nextStep + ": No Node can have this name, so someone has probably taken the lock by hand. Ask them to release it."
 	case item.Verdict != verdict.Keep || advice == "" || isOtherName:
 		return ""
 	case reason == verdict.UnknownName:
@@ -204,11 +207,13 @@ func objectsInQuestion(node *scan.Node, guesses []scan.Guess) string {
 			objects.Insert(mention.String())
 		}
 	}
-	if len(objects) == 0 { // the advice is that of editByHand, so there are only mentions
-		return "the objects above"
-	}
 	const maxListed = 3
-	if len(objects) > maxListed { // a guess does not name all of its objects, so they cannot be counted
+	switch {
+	case len(objects) == 0 && len(node.Mentions) == 1: // without a guess, the advice is to edit the mentions by hand
+		return node.Mentions[0].String()
+	case len(objects) == 0:
+		return "the objects above"
+	case len(objects) > maxListed: // a guess does not name all of its objects, so they cannot be counted
 		return strings.Join(sets.List(objects)[:maxListed], ", ") + " and others"
 	}
 	return strings.Join(sets.List(objects), ", ")
@@ -234,22 +239,23 @@ func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Adv
 	for _, item := range node.Items {
 		target := a.Target(item.Target)
 		isGuess := item.IfNode.Verdict == verdict.Remove
+		isUnverifiedLock := isGuess && item.IsLock
 		switch {
 		case !isGuess && item.Class != v1alpha1.Stale:
-		case isGuess && item.IsLock:
-			if signOfLife(node) == "" {
-				locks = append(locks, Advice{askAboutHolder(node, name) + release(&item), []string{a.Sweep(target.Argument, "--node="+name)}})
-			}
-		case !target.SweptOnlyByName:
+		case !target.SweptOnlyByName && !isUnverifiedLock:
 			if isGuess {
 				targets.Insert(target.Argument)
 			}
 		case !seen.Has(item.Target):
 			seen.Insert(item.Target)
-			if isGuess {
-				guesses = append(guesses, Advice{release(&item), []string{a.Sweep(target.Argument, "--node="+name)}})
-			} else {
-				locks = append(locks, Advice{release(&item), []string{a.Sweep(target.Argument, "--node="+cmp.Or(item.NodeName, item.Key))}})
+			text, byName := release(node, item.Target), []string{a.Sweep(target.Argument, "--node="+name)}
+			switch {
+			case !isGuess:
+				locks = append(locks, Advice{text, []string{a.Sweep(target.Argument, "--node="+cmp.Or(item.NodeName, item.Key))}})
+			case !item.IsLock:
+				guesses = append(guesses, Advice{text, byName})
+			case signOfLife(node) == "":
+				locks = append(locks, Advice{askAboutHolder(node, name) + text, byName})
 			}
 		}
 	}
@@ -267,11 +273,15 @@ func askAboutHolder(node *scan.Node, name string) string {
 		"If it was, check its machine. "
 }
 
-func release(item *scan.Item) string {
-	what := item.Target
-	if item.IsLock {
-		what = "the " + item.Lock().String()
+// release names all of the node's locks in a target, because one sweep releases them together.
+func release(node *scan.Node, target string) string {
+	var locks []string
+	for _, item := range node.Items {
+		if item.IsLock && item.Target == target {
+			locks = append(locks, "the "+item.Lock().String())
+		}
 	}
+	what := cmp.Or(phrase.List(locks, maxListedNames), target)
 	return "A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release " + what + ":"
 }
 

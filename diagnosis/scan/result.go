@@ -90,14 +90,17 @@ func (n *Node) isUnhealthy() bool {
 
 func compareNodes(a, b *Node) int {
 	severity := func(n *Node) []int {
-		unhealthy, entries := 0, 0
+		blocks, unhealthy, entries := 0, 0, 0
+		if len(n.Blocks) > 0 && n.State != stuck.NotFound { // a mistyped name must not push a dead Node off the screen
+			blocks = 1
+		}
 		if n.isUnhealthy() {
 			unhealthy = 1
 		}
 		for _, item := range n.Items {
 			entries += item.Entries
 		}
-		return []int{min(len(n.Blocks), 1), unhealthy, len(n.Blocks), len(n.Pods) + len(n.Attachments) + len(n.LocalVolumes) + len(n.Storage), entries}
+		return []int{blocks, unhealthy, len(n.Blocks), len(n.Pods) + len(n.Attachments) + len(n.LocalVolumes) + len(n.Storage), entries}
 	}
 	return cmp.Or(slices.Compare(severity(b), severity(a)), cmp.Compare(a.Name, b.Name))
 }

@@ -67,13 +67,26 @@ func TestLockIsTheOnlyTrace(t *testing.T) {
 	run("plan", "--node=lost-1", "--exit-code").expect(t, exitAttention, "kured-lock is kept for lost-1")
 	run("plan", "--trusted").expect(t, exitOK, "lost-1  Remove")
 
+	// One sweep releases all locks of the holder, so one step must name them all.
+	server.Apply(t, "", kuredYAML("second", "default", "lost-1"))
+	why = run("why", "lost-1").expect(t, exitOK, "release the lock of DaemonSet default/second, the lock of DaemonSet kube-system/kured:")
+	framework.Equal(t, strings.Count(why.stdout, "unstale sweep"), 1)
+	server.Delete(t, daemonSets, "default", "second")
+
+	// A Node that is certainly down comes first, even if it blocks nothing.
+	server.Apply(t, "", `{apiVersion: v1, kind: Node, metadata: {name: offline},
+		status: {conditions: [{type: Ready, status: Unknown, lastTransitionTime: "2020-01-01T00:00:00Z"}]}}`)
+	run().expect(t, exitOK, "unstale why offline", "unstale why lost-1")
+	server.DeleteNode(t, "offline")
+
 	// People pause reboots under any name. The scan must not suggest a command that rejects it.
 	takeLock("Freeze")
 	run("--exit-code").expect(t, exitAttention, "Freeze  not found", "unstale why Freeze")
-	run("why", "Freeze").expect(t, exitOK, "No node reboots", "Next step").expectAbsent(t, "unstale sweep")
+	run("why", "Freeze").expect(t, exitOK, "No node reboots", "taken the lock by hand").expectAbsent(t, "unstale sweep")
 	for _, holder := range []string{"ops/1234", "--server=other"} {
 		takeLock(holder)
 		run("--exit-code").expect(t, exitAttention, holder).expectAbsent(t, "why "+holder)
+		run("-o", "wide").expect(t, exitOK, "taken the lock by hand")
 	}
 
 	for _, holder := range []string{"manual", "well-1", ""} {

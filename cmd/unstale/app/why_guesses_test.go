@@ -97,6 +97,9 @@ func TestQuestionNamesItsObject(t *testing.T) {
 	want := "the entry of this deleted node in Widget " + f.namespace + "/pool. Go on"
 	f.run("why", lost, "-n", f.namespace).expect(t, exitOK, "A sweep would remove:", "/backup", want)
 
+	f.applyWidget(crd, "note", "spec: {note: mentioned-1}")
+	f.run("why", "mentioned-1", "-n", f.namespace).expect(t, exitOK, "its entry in Widget "+f.namespace+"/note? ")
+
 	// The same holds for an unverified name in a target.
 	f.configure("entries:\n" + f.policyTarget(""))
 	f.run("why", "gone-b", "-n", f.namespace).expect(t, exitOK, "its entry in TopologyAwarePolicy "+f.namespace+"/default? ")
