@@ -269,7 +269,7 @@ func askAboutHolder(node *scan.Node, name string) string {
 	if wasNode(node, name) {
 		return ""
 	}
-	return "Only you can tell whether " + name + " was a node of this cluster. If it was not, leave the lock, because someone may have taken it on purpose. " +
+	return "Only you can tell whether " + name + " was a node of this cluster. If it was not, leave the lock, because someone may have taken it by hand, under a name of their own. " +
 		"If it was, check its machine. "
 }
 
