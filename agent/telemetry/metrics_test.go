@@ -65,7 +65,7 @@ func newReport(target string) *status.TargetReport {
 		}},
 		{Name: "two", Entries: 2, Findings: []verdict.Finding{
 			{Key: "e", Verdict: verdict.Remove, Reason: verdict.NodeNotFound}, // as in Report mode
-			{Key: "f", Verdict: verdict.Wait, Reason: verdict.BatchFull},
+			{Key: "f", Verdict: verdict.Wait, Reason: verdict.Deferred},
 		}},
 	}}
 }
@@ -170,7 +170,7 @@ func TestCountersAccumulate(t *testing.T) {
 	assertSamples(t, m, "unstale_removed_entries_total", `unstale_removed_entries_total{target="nri"} 4`)
 	assertSamples(t, m, "unstale_decisions_total",
 		`unstale_decisions_total{reason="AgentRunning",target="nri",verdict="Keep"} 4`,
-		`unstale_decisions_total{reason="BatchFull",target="nri",verdict="Wait"} 2`,
+		`unstale_decisions_total{reason="Deferred",target="nri",verdict="Wait"} 2`,
 		`unstale_decisions_total{reason="GracePeriodActive",target="nri",verdict="Wait"} 2`,
 		`unstale_decisions_total{reason="NodeNotFound",target="nri",verdict="Remove"} 6`)
 

@@ -87,7 +87,7 @@ var entryHelp = HelpSection{
 			Meaning: "The entry or object is stale, and waits for its grace period or for a `maxStale` hold to end.",
 		},
 		{
-			Name: "BatchFull", Verdict: "Wait",
+			Name: "Deferred", Verdict: "Wait",
 			Meaning: "The entry or object is stale, and waits for a later batch, usually because of `maxRemovals`.",
 		},
 		{

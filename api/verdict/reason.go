@@ -26,7 +26,7 @@ const (
 const (
 	Modified          Reason = "Modified"          // the entry was modified, which restarted the grace period
 	GracePeriodActive Reason = "GracePeriodActive" // the grace period or a maxStale hold has not expired
-	BatchFull         Reason = "BatchFull"         // deferred to a later batch
+	Deferred          Reason = "Deferred"          // the removal is left to a later batch
 )
 
 // Reasons for removing an entry or object.

@@ -41,7 +41,7 @@ func (r *run) selectBatch(expired []*item) []*item {
 			it.decision = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
 			r.addError(err)
 		case len(batch) == maxItems || it.Size() > entriesLeft:
-			it.decision = batchFull
+			it.decision = deferral
 		default:
 			batch = append(batch, it)
 			entriesLeft -= it.Size()
@@ -97,12 +97,12 @@ func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
 		case err != nil:
 			it.decision = unconfirmed(err)
 		case !confirmed.Absent.Has(it.Node):
-			it.decision = batchFull
+			it.decision = deferral
 			it.candidate.lastFailure = r.now()
 		case r.isStillStale(it.Item):
 			batch.Items = append(batch.Items, it.Item)
 		default:
-			it.decision = batchFull // the next reconcile finds out what has changed
+			it.decision = deferral // the next reconcile finds out what has changed
 		}
 	}
 	return batch
@@ -143,7 +143,7 @@ func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decisi
 			it.candidate.lastFailure = now
 		default:
 			// The store skipped the item or lost a race with another writer, so a later batch retries it.
-			it.decision = batchFull
+			it.decision = deferral
 		}
 	}
 
@@ -172,7 +172,7 @@ func (r *run) scheduleNextBatch(expired []*item) {
 		switch {
 		case it.removed:
 			removed = true
-		case it.decision.Reason == verdict.BatchFull:
+		case it.decision.Reason == verdict.Deferred:
 			deferred = true
 			untried = untried || it.candidate.lastFailure.IsZero()
 		case it.decision.Reason != verdict.Unconfirmed && it.decision.Verdict != verdict.Remove:

@@ -77,8 +77,7 @@ func TestChangeBetweenListAndWrite(t *testing.T) {
 					change(f)
 					return nil
 				}
-				// BatchFull is the reason for any item that is deferred to a later batch, whether or not the batch was full.
-				f.expectFindings(f.sweepAcrossGracePeriod(), wantWait("gone", verdict.BatchFull))
+				f.expectFindings(f.sweepAcrossGracePeriod(), wantWait("gone", verdict.Deferred))
 				f.expectNoWrites()
 			})
 		})
@@ -109,7 +108,7 @@ func TestWriteDeadline(t *testing.T) {
 
 		// After six seconds, the write is not sent.
 		saveTime = 5 * time.Second
-		f.expectFindings(f.sweep(), wantWait("gone", verdict.BatchFull))
+		f.expectFindings(f.sweep(), wantWait("gone", verdict.Deferred))
 		f.expectNoWrites()
 
 		// After five seconds, both the client and the API server give the write one more.
@@ -483,7 +482,7 @@ func TestGetRequiresStrictNotFound(t *testing.T) {
 				f.fault = onURL("GET nodes", "/gone-a", fault)
 
 				result := f.sweep()
-				f.expectFindings(result, wantWait("gone-a", verdict.BatchFull), wantRemove("gone-b", verdict.NodeNotFound))
+				f.expectFindings(result, wantWait("gone-a", verdict.Deferred), wantRemove("gone-b", verdict.NodeNotFound))
 
 				result = f.sweepAfter(result.RequeueAfter)
 				f.expectFindings(result, wantKeep("gone-a", verdict.Unconfirmed))

@@ -111,8 +111,7 @@ func unconfirmed(err error) verdict.Decision {
 	return verdict.Keep.Because(verdict.Unconfirmed, "cannot confirm that the entry is stale: "+err.Error())
 }
 
-// batchFull is the decision for a stale item that is left to a later reconcile.
-var batchFull = verdict.Wait.Because(verdict.BatchFull, "deferred to a later batch")
+var deferral = verdict.Wait.Because(verdict.Deferred, "deferred to a later batch")
 
 // gracePeriodAfter returns the grace period of an item that was removed and recreated the given number of times. Each
 // removal doubles the base period, up to maxGracePeriod, to avoid fighting the component that writes the item.

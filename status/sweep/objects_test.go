@@ -413,7 +413,7 @@ func TestResourceUninstalledDuringBatch(t *testing.T) {
 	f.expectFindings(result,
 		wantRemove("gone-a", verdict.NodeNotFound),
 		wantKeep("gone-b", verdict.Unconfirmed), // its deletion failed
-		wantWait("gone-c", verdict.BatchFull),   // the reason for any item that is deferred to a later batch
+		wantWait("gone-c", verdict.Deferred),
 	)
 	f.expectState(f.sweep(), status.NotInstalled)
 }

@@ -257,9 +257,9 @@ func TestBatches(t *testing.T) {
 		expectEqual(f, "RequeueAfter", f.sweepAcrossGracePeriod().RequeueAfter, BatchInterval)
 		result := f.sweepAfter(BatchInterval - time.Nanosecond)
 		f.expectFindings(result,
-			wantWait("gone-2", verdict.BatchFull),
-			wantWait("gone-3", verdict.BatchFull),
-			wantWait("gone-4", verdict.BatchFull),
+			wantWait("gone-2", verdict.Deferred),
+			wantWait("gone-3", verdict.Deferred),
+			wantWait("gone-4", verdict.Deferred),
 		)
 		f.sweepAfter(time.Nanosecond)
 		f.expectRemaining("gone-4", "live-0")
