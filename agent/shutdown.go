@@ -16,9 +16,8 @@ import (
 const (
 	// stepTimeout is the unit of the shutdown steps that do not wait for an owner.
 	stepTimeout = time.Second
-	// StopTimeout is the longest time that a shutdown takes, 58 seconds: the steps of shutdown, and one unit of slack. It
-	// must stay below the DaemonSet's terminationGracePeriodSeconds, which is 60.
-	StopTimeout = selfcleanup.ClearTimeout + gossip.LeaveTimeout + 13*stepTimeout
+	// StopTimeout limits a shutdown. It must stay below the DaemonSet's terminationGracePeriodSeconds, which is 60.
+	StopTimeout = 58 * time.Second
 )
 
 // EntriesLeftError indicates that the agent shut down without clearing all of its node's entries.
@@ -104,7 +103,7 @@ func (s *shutdownStages) fatal(name string, run func(context.Context) error) fun
 }
 
 // shutdown runs every step, even if an earlier one fails. It returns an *EntriesLeftError if this node's entries were not
-// cleared, and only logs other errors. StopTimeout must cover the timeouts of all steps.
+// cleared, and only logs other errors. If you change a timeout here, update TestStepsFitIntoStopTimeout.
 func (a *Agent) shutdown(stages *shutdownStages) error {
 	start := time.Now()
 	a.setPhase(phaseStopping)
