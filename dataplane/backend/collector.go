@@ -75,9 +75,11 @@ func (c *Collector) Run(ctx context.Context) {
 			var entries map[netip.Addr][]dataplane.Entry
 			var truncated bool
 			entries, truncated, err = c.read(ctx, due)
-			// Dumps take 2% of the time, as long as that delays a reset by at most 15 seconds. Slower ones take up to 7%.
 			dump := time.Since(start)
-			pause = min(max(time.Second, min(50*dump, 15*time.Second), 15*dump), recheckInterval)
+			pause = max(pause, 50*dump)         // spend at most 2% of the time on dumps
+			pause = min(pause, 15*time.Second)  // but do not delay a reset by more than 15 seconds
+			pause = max(pause, 15*dump)         // unless dumps are so slow that they would take over 7% of the time
+			pause = min(pause, recheckInterval) // however slow they are, keep checking the table
 			if err == nil {
 				c.sweep(ctx, due, entries, truncated, &report)
 				err = c.Index.failure() // also of the IPs that this sweep did not cover
