@@ -13,9 +13,12 @@ dir=$("$here/cache.sh")/components-$version-$(echo "$names" | cksum | cut -d' ' 
 from_conda() {
 	command -v micromamba >/dev/null || return
 	echo "Downloading $names $version from conda-forge." >&2
-	MAMBA_REGISTER_ENVS=false micromamba create --yes --quiet --no-deps --root-prefix "$staging/mamba" --prefix "$staging/conda" \
+	if ! MAMBA_REGISTER_ENVS=false micromamba create --yes --quiet --no-deps --root-prefix "$staging/mamba" --prefix "$staging/conda" \
 		--override-channels --channel conda-forge \
-		"kubernetes-node==${version#v}" "kubernetes-client==${version#v}" "kubernetes-server==${version#v}" >&2 || return
+		"kubernetes-node==${version#v}" "kubernetes-client==${version#v}" "kubernetes-server==${version#v}" >"$staging/cause" 2>&1; then
+		echo "That source is not available. Trying the next one." >&2
+		return 1
+	fi
 	for name in $names; do
 		mv "$staging/conda/bin/$name" "$staging/bin" || exit
 	done
@@ -23,7 +26,7 @@ from_conda() {
 
 from_source() {
 	for name in $names; do
-		binary=$(K8S=$version "$here/controlplane/program.sh" "$name") || exit
+		binary=$(K8S=$version "$here/controlplane/program.sh" "$name") || return
 		ln -s "$binary" "$staging/bin/$name"
 	done
 }
@@ -33,7 +36,13 @@ if [ ! -d "$dir" ]; then
 	trap 'rm -rf "$staging"' EXIT
 	trap 'exit 1' INT TERM
 	mkdir -p "$staging/bin"
-	from_conda || from_source
+	if ! { from_conda || from_source; }; then
+		if [ -e "$staging/cause" ]; then
+			echo "The download from conda-forge failed:" >&2
+			cat "$staging/cause" >&2
+		fi
+		exit 1
+	fi
 	[ -d "$dir" ] || mv "$staging/bin" "$dir" # a concurrent call may have finished first
 fi
 echo "$dir"

@@ -41,7 +41,8 @@ fi
 staging=$dir.$$
 trap 'rm -rf "$staging"' EXIT
 trap 'exit 1' INT TERM
-mkdir -p "$staging"
+mkdir -p "$staging/download"
+causes=$staging/download/causes
 
 # Succeeds if directory $1 holds an etcd and a kube-apiserver of the requested version that run on the host.
 check_binaries() {
@@ -58,9 +59,28 @@ check_binaries() {
 	esac
 }
 
-# Moves downloaded binaries from directory $1 into place.
-install_binaries() {
-	check_binaries "$1" && mv "$1/etcd" "$1/kube-apiserver" "$staging"
+# Installs Kubernetes $version from the source named $1. The function $2 must download the binaries and print their directory.
+# Errors go to the file $causes, because they matter only if all sources fail.
+download() {
+	echo "Downloading etcd and kube-apiserver $version from $1." >&2
+	echo "The download from $1 failed:" >>"$causes"
+	if { bin=$("$2") && check_binaries "$bin" && mv "$bin/etcd" "$bin/kube-apiserver" "$staging"; } 2>>"$causes"; then
+		return
+	fi
+	echo "That source is not available. Trying the next one." >&2
+	return 1
+}
+
+run_envtest() {
+	envtest=$(../tool.sh envtest) || return
+	"$envtest" --dir "$staging/download" --version "${version#v}" ${ENVTEST_INDEX:+--index "$ENVTEST_INDEX"}
+}
+
+# Both binaries are self-contained. A private root prefix keeps the packages out of the user's own cache.
+run_micromamba() {
+	MAMBA_REGISTER_ENVS=false micromamba create --yes --quiet --no-deps --root-prefix "$staging/download/mamba" --prefix "$staging/download/conda" \
+		--override-channels --channel conda-forge "kubernetes-server=${version#v}" "etcd>=3.4.16" >&2 || return
+	echo "$staging/download/conda/bin"
 }
 
 from_assets() {
@@ -69,20 +89,13 @@ from_assets() {
 
 from_envtest() {
 	version=${requested:-${pinned%.*}} # the index lacks many patch releases
-	envtest=$(../tool.sh envtest) || return
-	echo "Downloading etcd and kube-apiserver $version from the envtest releases." >&2
-	bin=$("$envtest" --dir "$staging/download" --version "${version#v}" ${ENVTEST_INDEX:+--index "$ENVTEST_INDEX"}) || return
-	install_binaries "$bin"
+	download "the envtest releases" run_envtest
 }
 
 from_conda() {
 	command -v micromamba >/dev/null || return
 	version=${requested:-$conda_default}
-	echo "Downloading etcd and kube-apiserver $version from conda-forge." >&2
-	# Both binaries are self-contained. A private root prefix keeps the packages out of the user's own cache.
-	MAMBA_REGISTER_ENVS=false micromamba create --yes --quiet --no-deps --root-prefix "$staging/download/mamba" --prefix "$staging/download/conda" \
-		--override-channels --channel conda-forge "kubernetes-server=${version#v}" "etcd>=3.4.16" >&2 || return
-	install_binaries "$staging/download/conda/bin"
+	download conda-forge run_micromamba
 }
 
 from_source() {
@@ -99,7 +112,10 @@ from_source() {
 	ln -s "$server" "$staging/kube-apiserver"
 }
 
-from_assets || from_envtest || from_conda || from_source
+if ! { from_assets || from_envtest || from_conda || from_source; }; then
+	cat "$causes" >&2
+	exit 1
+fi
 rm -rf "$staging/download"
 CGO_ENABLED=0 go build -trimpath -buildvcs=false -o "$staging/controlplane" .
 if ! is_installed; then # a concurrent call may have finished first
