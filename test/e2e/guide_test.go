@@ -172,16 +172,15 @@ func TestInstallationGuide(t *testing.T) {
 	}
 
 	// The target is not trusted, so the agents remove only the name that they see as a Node.
-	enforce := r.blocks(installationGuide, "Enforce")
 	r.editValues("enforce: [] # removes nothing", "enforce: [widgets]")
-	notes = r.run(enforce[0].Text)
+	notes = r.run(r.blocks(installationGuide, "Enforce")[0].Text)
 	c.syncConfigVolumes(t) // saves a minute; the emergency stop below gets no such help
 	r.waitForMode(v1alpha1.Enforce)
 	c.Apply(t, "", "{apiVersion: v1, kind: Node, metadata: {name: gone}}")
 	c.PatchStatus(t, widgets, "default", "a", `{"status": {"nodes": {"gone": {}}}}`)
 	c.kubectl(t, "delete", "node", "gone")
 	waitFor(t, "the agents to remove the key", func() error { return hasKeys("backlog") })
-	r.run(strings.ReplaceAll(enforce[1].Text, "NODE", "backlog"))
+	r.run(strings.ReplaceAll(r.blocks(troubleshootingGuide, "Entries are kept as UnknownName")[0].Text, "NODE", "backlog"))
 	expect(hasKeys())
 
 	// The emergency stop must not need a new pod.
