@@ -3,15 +3,20 @@ package advice
 import (
 	"cmp"
 	"fmt"
+	"net/http"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"sigs.k8s.io/yaml"
+
 	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/test/framework/incident"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 var (
@@ -56,6 +61,72 @@ func controlPlanes() (all []controlPlane) {
 	)
 }
 
+// serve returns a client of a cluster in which w has the given state, a pod and the local volume "data". The cluster is in
+// memory, because there are hundreds of combinations. TestNextStep has control planes on a real API server.
+func (p controlPlane) serve(t *testing.T, w nodeState, now time.Time) *kube.Client {
+	anHourAgo := now.Add(-time.Hour).UTC().Format(time.RFC3339)
+	ready := func(status string) string {
+		return fmt.Sprintf("conditions: [{type: Ready, status: %q, lastTransitionTime: %q}]", status, anHourAgo)
+	}
+	role := ""
+	if p.labeled {
+		role = `node-role.kubernetes.io/control-plane: "",`
+	}
+
+	nodes := []string{"{metadata: {name: worker}, status: {" + ready("True") + "}}"}
+	var endpoints []string
+	for i := range p.size {
+		name, state := "w", w
+		if i > 0 {
+			name, state = fmt.Sprint("other-", i), nodeState{ready: "True"}
+		}
+		if i > p.othersReady {
+			state.ready = []string{"False", "Unknown"}[i%2]
+		}
+		metadata := fmt.Sprintf("name: %s, labels: {%s kubernetes.io/hostname: %[1]s}, finalizers: [%[3]s]", name, role, stuck.KarpenterFinalizer)
+		if state.terminating {
+			metadata += fmt.Sprintf(", deletionTimestamp: %q", anHourAgo)
+		}
+		address := fmt.Sprint("10.0.0.", i+1)
+		nodes = append(nodes, fmt.Sprintf("{metadata: {%s}, spec: {unschedulable: %t, taints: [%s]}, status: {addresses: [{type: InternalIP, address: %s}], %s}}",
+			metadata, state.terminating, state.taint, address, ready(state.ready)))
+		if i == 0 || i > p.stopped {
+			endpoints = append(endpoints, "{addresses: ["+address+"]}")
+		}
+	}
+
+	list := func(items ...string) string { return "{kind: List, items: [" + strings.Join(items, ", ") + "]}" }
+	responses := map[string]string{ // by the last segment of the path
+		"nodes":                  list(nodes...),
+		"pods":                   list("{metadata: {namespace: shop, name: db-0}, spec: {nodeName: w}, status: {" + running + "}}"),
+		"volumeattachments":      list(),
+		"persistentvolumeclaims": list("{metadata: {namespace: shop, name: data}, spec: {volumeName: data}}"),
+		"persistentvolumes": list(`{metadata: {name: data}, status: {phase: Bound}, spec: {local: {path: /d}, claimRef: {namespace: shop, name: data},
+			nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [w]}]}]}}}}`),
+	}
+	if !p.labeled || p.stopped > 0 {
+		responses[stuck.APIServerSlice.Name] = "{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: kubernetes}, endpoints: [" +
+			strings.Join(endpoints, ", ") + "]}"
+	}
+
+	client, err := kube.NewClient(apiserver.HandlerConfig(func(w http.ResponseWriter, r *http.Request) {
+		response, found := responses[path.Base(r.URL.Path)]
+		if !found {
+			apiserver.StatusFault(http.StatusNotFound, metav1.StatusReasonNotFound, "not found").Respond(w)
+			return
+		}
+		body, err := yaml.YAMLToJSON([]byte(response))
+		if err != nil {
+			t.Error(err)
+		}
+		w.Write(body)
+	}), "test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return client
+}
+
 // TestEveryRuleSparesTheControlPlane runs each rule on its own, so that no other hides it, for each state of a Node and each size
 // of the control plane.
 func TestEveryRuleSparesTheControlPlane(t *testing.T) {
@@ -67,46 +138,13 @@ func TestEveryRuleSparesTheControlPlane(t *testing.T) {
 	}
 	for _, plane := range controlPlanes() {
 		t.Run(fmt.Sprintf("%+v", plane), func(t *testing.T) {
-			label := ""
-			if plane.labeled {
-				label = `node-role.kubernetes.io/control-plane: "",`
-			}
-			f := incident.New(t)
-			client, err := kube.NewClient(f.Proxy.Config(), "test")
-			if err != nil {
-				t.Fatal(err)
-			}
-			server := func(f *fixture, name string, number int, s nodeState) {
-				terminate := f.Apply(kube.Nodes, "Node", name,
-					fmt.Sprintf("labels: {%s kubernetes.io/hostname: %s}, finalizers: [%s]", label, name, stuck.KarpenterFinalizer),
-					fmt.Sprintf("unschedulable: %t, taints: [%s]", s.terminating, s.taint),
-					fmt.Sprintf("addresses: [{type: InternalIP, address: 10.0.0.%d}], conditions: [{type: Ready, status: %q, lastTransitionTime: %s}]",
-						number, s.ready, f.Ago(time.Hour)))
-				if s.terminating {
-					terminate()
-				}
-			}
-			for i := 1; i < plane.size; i++ {
-				state := nodeState{ready: "True"}
-				if i > plane.othersReady {
-					state.ready = []string{"False", "Unknown"}[i%2]
-				}
-				server(f, fmt.Sprint("other-", i), i+1, state)
-			}
-			if !plane.labeled || plane.stopped > 0 {
-				addresses := []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5"}[:plane.size]
-				f.APIServers(slices.Delete(addresses, 1, 1+plane.stopped)...)
-			}
-			f.Node("worker", "", "True", time.Hour)
-			f.LocalVolume("data", "Bound", "kubernetes.io/hostname", "w")
-			f.Pod("db-0", "w", "", "", running)
-
 			for _, s := range states {
 				t.Run(fmt.Sprint(s), func(t *testing.T) {
-					own := *f
-					own.T = t
-					server(&own, "w", 1, s)
-					result := stuck.Find(t.Context(), client, "", "", f.Now)
+					now := time.Now()
+					result := stuck.Find(t.Context(), plane.serve(t, s, now), "", "", now)
+					if !result.Complete {
+						t.Fatalf("Find could not read the cluster: %+v", result.Lists)
+					}
 					n := result.Others["w"]
 					if i := slices.IndexFunc(result.Nodes, func(n stuck.Node) bool { return n.Name == "w" }); i >= 0 {
 						n = &result.Nodes[i]
