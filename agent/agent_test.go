@@ -129,6 +129,7 @@ func TestEnforceAndPause(t *testing.T) {
 	waitForModes(false, v1alpha1.Enforce, v1alpha1.Enforce)
 	f.waitForKeys(a.name)
 	f.waitForGadgets(a.name)
+	framework.Equal(t, a.stop(), nil) // if the cleanup killed it, it would keep trying to save its history for a minute
 }
 
 // TestConcurrentOwners runs two agents that cannot see each other, so that both own everything. A node returns while
