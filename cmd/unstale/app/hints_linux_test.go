@@ -51,7 +51,6 @@ func TestInitOffersOneSweepForAllNames(t *testing.T) {
 // TestFollowingTheHints starts from the bare scan, and pastes only the printed commands into a shell. No file shortens the
 // default grace period, so the sweeps wait for it side by side.
 func TestFollowingTheHints(t *testing.T) {
-	t.Parallel()
 	server := apiserver.Start(t)
 	server.CreateNodes(t, presets.LiveNodes...)
 	policies := apiserver.CRD{Group: "k8s.ovn.org", Plural: "egressqoses", Kind: "EgressQoS"}
@@ -117,8 +116,13 @@ func TestFollowingTheHints(t *testing.T) {
 			return nil
 		})
 	}
+	results := make(chan result, len(sweeps))
 	for _, sweep := range sweeps {
-		sweep.wait().expect(t, exitOK)
+		go func() { results <- sweep.wait() }()
+	}
+	t.Parallel() // only now, so that the grace period passes while the sequential tests run
+	for range sweeps {
+		(<-results).expect(t, exitOK)
 	}
 
 	statusOf := func(resource schema.GroupVersionResource, name string) string {

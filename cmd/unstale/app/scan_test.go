@@ -1,6 +1,7 @@
 package app
 
 import (
+	"context"
 	"fmt"
 	"regexp"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
@@ -367,28 +369,42 @@ func TestScanReportsEntriesOfMisconfiguredTarget(t *testing.T) {
 	framework.Equal(t, len(f.expectScan(2, 0).Warnings), 0)
 }
 
-// TestScanWithUnavailableGroups uses its own server, because the groups would affect other tests.
-func TestScanWithUnavailableGroups(t *testing.T) {
-	t.Parallel()
-	server := apiserver.Start(t)
-	server.CreateNodes(t, "worker-1")
-	kubeconfig := "--kubeconfig=" + server.Proxy(t).Kubeconfig(t)
-	groups := []string{"metrics.k8s.io", "external.metrics.k8s.io", "down.example.com"}
-	for _, group := range groups {
-		server.Apply(t, "", fmt.Sprintf(`{apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v1.%s},
-			spec: {group: %[1]s, version: v1, groupPriorityMinimum: 100, versionPriority: 100, insecureSkipTLSVerify: true,
-			service: {namespace: default, name: missing}}}`, group))
-	}
+// addUnavailableAPIs registers aggregated APIs without a server, such as "v1.metrics.k8s.io", until the test ends. They affect
+// every scan, so the test must not be parallel.
+func addUnavailableAPIs(t *testing.T, server *apiserver.Server, names ...string) {
+	t.Helper()
 	client, err := kube.NewClient(server.Config(), "test")
 	if err != nil {
 		t.Fatal(err)
 	}
-	apiserver.Eventually(t, "the groups to fail", func() error {
-		if _, failed, err := client.PreferredResources(t.Context()); len(failed) != len(groups) {
-			return fmt.Errorf("failed groups: %v, error: %w", failed, err)
-		}
-		return nil
-	})
+	waitForFailedGroups := func(want int) {
+		apiserver.Eventually(t, fmt.Sprint(want, " groups to fail discovery"), func() error {
+			if _, failed, err := client.PreferredResources(context.Background()); err != nil || len(failed) != want {
+				return fmt.Errorf("failed groups: %v, error: %w", failed, err)
+			}
+			return nil
+		})
+	}
+
+	t.Cleanup(func() { waitForFailedGroups(0) })
+	for _, name := range names {
+		version, group, _ := strings.Cut(name, ".")
+		server.Apply(t, "", fmt.Sprintf(`{apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: %s},
+			spec: {group: %s, version: %s, groupPriorityMinimum: 100, versionPriority: 100, insecureSkipTLSVerify: true,
+			service: {namespace: default, name: missing}}}`, name, group, version))
+		t.Cleanup(func() {
+			server.Delete(t, schema.GroupVersionResource{Group: "apiregistration.k8s.io", Version: "v1", Resource: "apiservices"}, "", name)
+		})
+	}
+	waitForFailedGroups(len(names))
+}
+
+// TestScanWithUnavailableGroups verifies that an unavailable group fails the scan, unless it is excluded or serves only metrics.
+func TestScanWithUnavailableGroups(t *testing.T) {
+	server := emptyServer(t)
+	server.CreateNodes(t, "worker-1")
+	kubeconfig := "--kubeconfig=" + server.Proxy(t).Kubeconfig(t)
+	addUnavailableAPIs(t, server, "v1.metrics.k8s.io", "v1.external.metrics.k8s.io", "v1.down.example.com")
 	runCLI(t, "--exit-code", "-o", "wide", kubeconfig).expect(t, exitFailed, "down.example.com").expectAbsent(t, "metrics")
 	runCLI(t, "--exit-code", "--exclude=down.example.com", kubeconfig).expect(t, exitOK)
 }

@@ -123,16 +123,10 @@ func TestWhyFoldsStatistics(t *testing.T) {
 
 // TestCalicoAPIServerIsDown verifies that a report-only target behind an aggregated API fails no command.
 func TestCalicoAPIServerIsDown(t *testing.T) {
-	f := newFixtureOn(t, apiserver.Start(t)) // the broken API would affect other tests
-	f.server.Apply(t, "", `{apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v3.projectcalico.org},
-		spec: {group: projectcalico.org, version: v3, groupPriorityMinimum: 1, versionPriority: 1, service: {namespace: none, name: none}}}`)
+	f := newFixtureOn(t, emptyServer(t))
+	addUnavailableAPIs(t, f.server, "v3.projectcalico.org")
 	bare := func(args ...string) result { return runCLI(t, append(args, "--kubeconfig", f.kubeconfig)...) }
-	apiserver.Eventually(t, "discovery to show the failure", func() error {
-		if r := bare("-o", "wide"); !strings.Contains(r.stdout, "projectcalico.org") {
-			return fmt.Errorf("the scan prints:\n%s", r.stdout)
-		}
-		return nil
-	})
+	bare("-o", "wide").expect(t, exitOK, "projectcalico.org")
 	bare().expect(t, exitOK, "1 could not be read")
 	bare("--exclude", "projectcalico.org").expect(t, exitOK).expectAbsent(t, "could not be read")
 	bare("sweep", "--dry-run").expect(t, exitOK, "projectcalico.org was not checked")
