@@ -53,6 +53,7 @@ TEST_ENV = GOGC=300 $(CONTROLPLANE)
 TEST_FLAGS = -count=1 -vet=off -timeout 30m $(ARGS)
 # Tests that need more than Go have one of these build tags, and run in the target test-TAG.
 TEST_TAGS = -tags=grpcnotrace,kernel,chart,alerts,browser
+LONGEST_PACKAGES = ./test/integration/simulation ./cmd/unstale/app ./status/sweep
 KERNEL_TOOLS = root ip ipset conntrack iptables containerd
 RACE_PACKAGES = ./agent ./agent/kernel ./agent/server ./dataplane/cri ./dataplane/scrub ./gossip/... \
 	./status/liveness ./agent/noderecovery ./status/sweep ./test/integration/simulation
@@ -109,12 +110,14 @@ release: image chart ## Build all release artifacts in bin (PUBLISH=1 also signs
 demo: build controlplane ## Run five agents against a local API server (ARGS=--keep leaves it running)
 	@$(CONTROLPLANE) go run ./test/demo $(ARGS)
 
-# "go list -export" compiles the tests without running them, so that no test competes with the compiler.
+# "go list -export" compiles the tests without running them, so that no test competes with the compiler. go test starts
+# packages, and prints their results, in the order of its arguments. Many tests wait for a server or a grace period, so four
+# packages must run at once to keep two cores busy.
 test: controlplane ## Run the tests that need only Go, git and make (ARGS is passed to go test)
 	@echo "Compiling the tests." >&2
 	@go list -export -test ./... >/dev/null
-	@echo "Running the tests. This takes about 5 minutes on 2 cores." >&2
-	@$(TEST_ENV) go test $(TEST_FLAGS) ./...; status=$$?; \
+	@echo "Running the tests. This takes about 5 minutes on 2 cores, and the results appear near the end." >&2
+	@$(TEST_ENV) go test -p 4 $(TEST_FLAGS) $(LONGEST_PACKAGES) ./...; status=$$?; \
 	[ $$status = 0 ] && result=Passed || result=FAILED; \
 	echo; \
 	echo "$$result: unit tests, simulations, and tests against a real API server."; \
