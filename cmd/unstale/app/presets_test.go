@@ -78,7 +78,8 @@ func scanCounts(t *testing.T, args ...string) (counts scanTotals) {
 	return counts
 }
 
-// TestHealthyPresetsScanClean installs the test data of every preset while all of its Nodes exist.
+// TestHealthyPresetsScanClean installs the test data of every preset while all of its Nodes exist. TestPresets in
+// test/integration/presets checks each preset on its own.
 func TestHealthyPresetsScanClean(t *testing.T) {
 	t.Parallel()
 	server := apiserver.Start(t)
@@ -88,7 +89,7 @@ func TestHealthyPresetsScanClean(t *testing.T) {
 	// Every suggested command repeats the connection flags, and a hint about a target's paths is a question.
 	hint := regexp.MustCompile(`--kubeconfig|unstale presets|Warning|\?`)
 	search := regexp.MustCompile(`unstale why NAME .*`) // it points at nothing
-	expectClean := func(t *testing.T, args ...string) {
+	expectClean := func(t *testing.T, args ...string) scanTotals {
 		t.Helper()
 		args = append(args, kubeconfig)
 		counts := scanCounts(t, args...)
@@ -100,6 +101,7 @@ func TestHealthyPresetsScanClean(t *testing.T) {
 				t.Errorf("%v prints a hint:\n%s%s", command, r.stdout, r.stderr)
 			}
 		}
+		return counts
 	}
 
 	for _, name := range presets.Names() {
@@ -116,16 +118,14 @@ func TestHealthyPresetsScanClean(t *testing.T) {
 		expectClean(t)
 		expectClean(t, "--config", writeFile(t, configHeader+"presets: [scylla-operator, metallb, kured]"))
 	})
-	for _, name := range presets.Names() {
-		t.Run(name, func(t *testing.T) {
+	t.Run("all", func(t *testing.T) {
+		for _, name := range presets.Names() {
 			presets.Apply(t, server, name)
-			if counts := scanCounts(t, kubeconfig, "--config", writeFile(t, configHeader+"presets: ["+name+"]")); counts.Live == 0 ||
-				counts.Total() != counts.Live {
-				t.Errorf("got %+v, want only live items", counts)
-			}
-		})
-	}
-	t.Run("all", func(t *testing.T) { expectClean(t) })
+		}
+		if counts := expectClean(t); counts.Live < int64(len(presets.Names())) {
+			t.Errorf("got %+v, want at least as many live items as presets", counts)
+		}
+	})
 }
 
 // kuredYAML returns a DaemonSet of kured. It has no lock if holder is empty.
