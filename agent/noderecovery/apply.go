@@ -59,11 +59,11 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 		// List again soon after a write, because another action may follow. Also do so after a conflict, but only after
 		// the first one, because an admission policy may reject the write forever.
 		name := r.nodes[a.index].Name
-		if applied || (d.Reason == verdict.Modified && r.observations.lastRefused(name).IsZero()) {
+		if applied || (d.Reason == verdict.Modified && r.observations.lastTurn(name).IsZero()) {
 			r.ListSoon()
 		}
 		if !applied && d.Reason != RateLimited { // a rate-limited Node only has to wait
-			r.recordRefusal(name)
+			r.endTurn(name)
 		}
 	}
 }

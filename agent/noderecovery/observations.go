@@ -17,8 +17,8 @@ type observation struct {
 	ready           corev1.ConditionStatus
 	readySince      time.Time // lastTransitionTime of Ready
 	readyObservedAt time.Time // first observation of ready, or when the agent or kubelet was last seen running
-	// refused is when an action was last refused. The least recently refused Nodes are watched first.
-	refused time.Time
+	// lastTurn is when the Node's last turn among the watched Nodes ended, or zero if none has.
+	lastTurn time.Time
 
 	leaseVersion string    // UID and resourceVersion; empty before the first read
 	leaseSince   time.Time // first observation of this version
@@ -61,16 +61,16 @@ func (o *observations) observeAlive(name string, now time.Time) {
 	}
 }
 
-// recordRefusal gives other Nodes priority in the next run.
-func (o *observations) recordRefusal(name string, now time.Time) {
+// endTurn gives other Nodes priority in the next run.
+func (o *observations) endTurn(name string, now time.Time) {
 	if node := o.byNode[name]; node != nil {
-		node.refused = now
+		node.lastTurn = now
 	}
 }
 
-func (o *observations) lastRefused(name string) time.Time {
+func (o *observations) lastTurn(name string) time.Time {
 	if node := o.byNode[name]; node != nil {
-		return node.refused
+		return node.lastTurn
 	}
 	return time.Time{}
 }

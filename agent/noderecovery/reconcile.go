@@ -149,9 +149,9 @@ func (r *run) decideAll(ctx context.Context) (actions []action) {
 	// cannot starve the others.
 	slices.SortStableFunc(candidates, func(i, j int) int {
 		a, b := &r.nodes[i], &r.nodes[j]
-		aRefused := r.observations.lastRefused(a.Name)
-		bRefused := r.observations.lastRefused(b.Name)
-		return cmp.Or(aRefused.Compare(bRefused), a.ReadySince.Compare(b.ReadySince))
+		aTurn := r.observations.lastTurn(a.Name)
+		bTurn := r.observations.lastTurn(b.Name)
+		return cmp.Or(aTurn.Compare(bTurn), a.ReadySince.Compare(b.ReadySince))
 	})
 	r.watched = nil
 	for position, i := range candidates {
@@ -164,7 +164,7 @@ func (r *run) decideAll(ctx context.Context) (actions []action) {
 		d := Decide(e)
 		record(i, d, &e)
 		if watched && d.Verdict == Refuse && d.Reason != RateLimited { // a rate-limited Node only has to wait
-			r.recordRefusal(name)
+			r.endTurn(name)
 		}
 	}
 	return actions
@@ -207,10 +207,10 @@ func (r *run) recordFinding(i int, d Decision, applied bool) {
 	}
 }
 
-// recordRefusal schedules another check of the Node, because no watch reports that a pause has ended, or that a volume or a
+// endTurn schedules another check of the Node, because no watch reports that a pause has ended, or that a volume or a
 // machine is gone. Refusals that depend only on the Node and its agent need none, and can last for months.
-func (r *run) recordRefusal(name string) {
-	r.observations.recordRefusal(name, r.Now())
+func (r *run) endTurn(name string) {
+	r.observations.endTurn(name, r.Now())
 	r.scheduleListBy(r.Now().Add(settlePeriod))
 }
 
