@@ -56,8 +56,8 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 			r.announce(&a.evidence.Node, upcoming)
 		}
 
-		// List again soon after a write, because another action may follow. Also do so after a conflict, but only after
-		// the first one, because an admission policy may reject the write forever.
+		// List again soon after a write, because another action may follow. Also do so after a conflict, but only if no
+		// turn of the Node has ended yet, because an admission policy may reject the write forever.
 		name := r.nodes[a.index].Name
 		if applied || (d.Reason == verdict.Modified && r.observations.lastTurn(name).IsZero()) {
 			r.ListSoon()

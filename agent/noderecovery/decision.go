@@ -119,6 +119,10 @@ func (e *Evidence) mayTaint() bool {
 	return e.Policy.TaintAfter > 0 && labels.ValidatedSetSelector(e.Policy.TaintSelector).Matches(labels.Set(e.Node.Labels))
 }
 
+func (e *Evidence) awaitsTaint() bool {
+	return e.mayTaint() && !e.Node.hasTaint(corev1.TaintNodeOutOfService)
+}
+
 // Decision is the decision for a Node.
 type Decision struct {
 	verdict.Decision
@@ -149,11 +153,8 @@ func Decide(e Evidence) Decision {
 		return d
 	}
 
-	if !e.mayTaint() || e.Node.hasTaint(corev1.TaintNodeOutOfService) {
-		if e.mayPrune() {
-			return e.decidePrune()
-		}
-		return newDecision(verdict.Keep, RecoveryDisabled, "the Node already has the taint %s", corev1.TaintNodeOutOfService)
+	if !e.awaitsTaint() {
+		return e.decidePrune()
 	}
 
 	taint := e.decideTaint()
@@ -194,7 +195,7 @@ func upcomingActions(e Evidence, d Decision) []v1alpha1.UpcomingAction {
 }
 
 // checkNodeState tries to decide from the Node and its agent alone, which needs no requests. It returns false if the
-// Node may need a taint or deletion: it is Unknown, has opted in, is not exempt, and has no running agent.
+// Node may need a taint or deletion: it is Unknown, has opted in, is not exempt, has no running agent, and has an action left.
 func (e *Evidence) checkNodeState() (decision Decision, decided bool) {
 	node := &e.Node
 	switch {
@@ -225,6 +226,10 @@ func (e *Evidence) checkNodeState() (decision Decision, decided bool) {
 	case e.AgentAlive || e.IsLocalNode:
 		return newDecision(Refuse, verdict.AgentRunning,
 			"its agent is alive in gossip, but its kubelet is down or cannot reach the API server; repair, restart or replace the machine"), true
+	case !e.awaitsTaint() && !e.mayPrune():
+		return newDecision(verdict.Keep, RecoveryDisabled, "the Node already has the taint %s", corev1.TaintNodeOutOfService), true
+	case !e.awaitsTaint() && node.controlPlaneRole() != "":
+		return e.decidePrune(), true
 	}
 	return Decision{}, false
 }

@@ -136,7 +136,7 @@ func (r *run) decideAll(ctx context.Context) (actions []action) {
 		} else {
 			candidates = append(candidates, i)
 		}
-		// Nodes that have not opted in do not affect stability, because they can be unhealthy for months.
+		// Nodes that have not opted in, or have no action left, do not affect stability, because they can be unhealthy for months.
 		if !decided || d.Reason == verdict.AgentRunning {
 			stable = false
 		}
@@ -145,8 +145,9 @@ func (r *run) decideAll(ctx context.Context) (actions []action) {
 		r.syncState(ctx, len(candidates) > 0, stable)
 	}
 
-	// Only the first maxWatched candidates are watched. The least recently refused ones come first, so that blocked Nodes
-	// cannot starve the others.
+	// Only maxWatched candidates are watched at a time, starting with those that have waited longest for a turn. The gaps hide
+	// no renewal, because a Lease that was renewed between two turns has another version.
+	mustTakeTurns := len(candidates) > maxWatched
 	slices.SortStableFunc(candidates, func(i, j int) int {
 		a, b := &r.nodes[i], &r.nodes[j]
 		aTurn := r.observations.lastTurn(a.Name)
@@ -163,7 +164,8 @@ func (r *run) decideAll(ctx context.Context) (actions []action) {
 		e := r.gatherEvidence(ctx, i, watched)
 		d := Decide(e)
 		record(i, d, &e)
-		if watched && d.Verdict == Refuse && d.Reason != RateLimited { // a rate-limited Node only has to wait
+		isBlocked := d.Verdict == Refuse && d.Reason != RateLimited // a rate-limited Node only has to wait
+		if watched && (mustTakeTurns || isBlocked) {
 			r.endTurn(name)
 		}
 	}
@@ -207,8 +209,9 @@ func (r *run) recordFinding(i int, d Decision, applied bool) {
 	}
 }
 
-// endTurn schedules another check of the Node, because no watch reports that a pause has ended, or that a volume or a
-// machine is gone. Refusals that depend only on the Node and its agent need none, and can last for months.
+// endTurn moves a candidate behind the others, and schedules the list that starts the next turn. A blocked candidate needs that
+// list even if it is the only one, because no watch reports that a pause has ended, or that a volume or a machine is gone.
+// Refusals that depend only on the Node and its agent need none, and can last for months.
 func (r *run) endTurn(name string) {
 	r.observations.endTurn(name, r.Now())
 	r.scheduleListBy(r.Now().Add(settlePeriod))

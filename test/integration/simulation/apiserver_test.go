@@ -82,7 +82,7 @@ type fault struct {
 	loseResponse bool
 }
 
-// apiServer is a fake API server for Nodes, widgets, Removals, two EndpointSlices and one SweepReport.
+// apiServer is a fake API server for Nodes, their Leases, widgets, Removals, two EndpointSlices and one SweepReport.
 type apiServer struct {
 	*testing.T
 	// mu guards all simulation state. See withAPIServer.
@@ -91,6 +91,7 @@ type apiServer struct {
 
 	revision    int
 	nodes       map[string]*nodeObject
+	leases      map[string]metav1.ObjectMeta // by node
 	nodeEvents  []nodeEvent
 	compacted   int // the oldest revision that a watch can resume from
 	watches     []*nodeWatch
@@ -119,6 +120,7 @@ func newAPIServer(t *testing.T) *apiServer {
 	s := &apiServer{
 		T:         t,
 		nodes:     map[string]*nodeObject{},
+		leases:    map[string]metav1.ObjectMeta{},
 		widgets:   map[string]*widget{},
 		endpoints: map[string]*discoveryv1.Endpoint{},
 		removals:  map[string]*v1alpha1.Removal{},
@@ -388,7 +390,10 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 		s.writes[req.client]++
 		s.deleteNode(req.name)
 		return object{}, nil
-	case "get leases": // no kubelet ever renews one
+	case "get leases":
+		if lease, found := s.leases[req.name]; found {
+			return object{"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": lease}, nil
+		}
 		return nil, apierrors.NewNotFound(schema.GroupResource{Group: "coordination.k8s.io", Resource: "leases"}, req.name)
 	case "list volumeattachments":
 		return list([]object{}), nil

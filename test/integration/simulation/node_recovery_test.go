@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"errors"
 	"regexp"
 	"strings"
 	"testing"
@@ -140,6 +141,125 @@ func TestNodeRecovery(t *testing.T) {
 		framework.Equal(f.T, report.Recovery.LastDeletionTime.IsZero(), false)
 		framework.Equal(f.T, report.Target(v1alpha1.RecoveryTarget).Owners[0].Name, pruners[1])
 	})
+}
+
+// failRack starts a pruner with the given actions, and then fails three times as many Nodes as it can watch.
+func (f *fixture) failRack(actions string) (rack []string) {
+	f.extraConfig = "nodeRecovery: {confirm: Label, maxUnhealthy: 100%, " + actions + "}"
+	f.setOptions = setPrunerRole
+	rack = numbered("rack", 60)
+	f.setReady(corev1.ConditionTrue, "pruner")
+	f.start(time.Hour, "pruner")
+	f.advance(time.Minute)
+	f.setReady(corev1.ConditionUnknown, rack...)
+	return rack
+}
+
+// areRecovered holds if each of the Nodes is tainted or deleted.
+func (f *fixture) areRecovered(names ...string) condition {
+	return func() error {
+		for _, name := range names {
+			if node := f.nodes[name]; node != nil && len(node.Spec.Taints) == 0 {
+				return errors.New(name + " is neither tainted nor deleted")
+			}
+		}
+		return nil
+	}
+}
+
+// TestRackIsRecovered verifies that the work gets done if more Nodes fail than the pruner can watch.
+func TestRackIsRecovered(t *testing.T) {
+	skipUnderRace(t)
+	const taintAfter, maxDelay = 2 * time.Minute, 5 * time.Minute
+	for name, test := range map[string]struct {
+		prune string
+		nodes int // in the end
+	}{
+		"no pruning": {nodes: 62},
+		"long wait":  {prune: "prune: {after: 24h, minReadyEtcdMembers: 0}", nodes: 62},
+		"short wait": {prune: "prune: {after: 3m, minReadyEtcdMembers: 0}", nodes: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				rack := f.failRack("taint: {after: 2m}, " + test.prune)
+				start := time.Now()
+				f.eventually(taintAfter+maxDelay, f.areRecovered(rack...))
+				f.Logf("the rack was tainted after %s", time.Since(start))
+
+				start = time.Now()
+				f.setReady(corev1.ConditionUnknown, "late")
+				f.eventually(taintAfter+maxDelay, f.areRecovered("late"))
+				f.Logf("the late Node was tainted after %s", time.Since(start))
+
+				// The usual rate is one deletion a minute, and 61 Nodes have failed.
+				for len(f.nodes) > test.nodes && time.Since(start) < 64*time.Minute {
+					before := len(f.nodes)
+					f.advance(59 * time.Second)
+					if deleted := before - len(f.nodes); deleted > 1 {
+						f.Fatalf("%d Nodes were deleted within a minute", deleted)
+					}
+				}
+				framework.Equal(f, len(f.nodes), test.nodes)
+			})
+		})
+	}
+}
+
+// TestRenewalBetweenTurns renews each Lease once, shortly before the wait would end. Two thirds of the Nodes are not watched then.
+func TestRenewalBetweenTurns(t *testing.T) {
+	skipUnderRace(t)
+	for name, action := range map[string]string{"taint": "taint: {after: 10m}", "prune": "prune: {after: 10m, minReadyEtcdMembers: 0}"} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				rack := f.failRack(action)
+				renew := func() {
+					for _, name := range rack {
+						f.leases[name] = metav1.ObjectMeta{Name: name, UID: "lease", ResourceVersion: f.nextRevision()}
+					}
+				}
+				renew()
+				f.advance(9*time.Minute + 50*time.Second)
+				renew()
+				f.advance(10 * time.Minute)
+				framework.Equal(f, f.writes["pruner"], 0)
+				f.eventually(5*time.Minute, func() error { return compare("the pruner has acted", f.writes["pruner"] > 0, true) })
+			})
+		})
+	}
+}
+
+// TestTaintedNodeAndScaleDown verifies that a tainted Node keeps a scale-down from being forgotten only if it waits to be deleted.
+func TestTaintedNodeAndScaleDown(t *testing.T) {
+	skipUnderRace(t)
+	const prune = "prune: {after: 24h, minReadyEtcdMembers: 0}"
+	for name, test := range map[string]struct {
+		prune    string
+		isServer bool
+		wantPeak int64
+	}{
+		"no pruning":          {wantPeak: 2},
+		"control plane":       {prune: prune, isServer: true, wantPeak: 2},
+		"waits to be deleted": {prune: prune, wantPeak: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				f.extraConfig = "nodeRecovery: {confirm: Label, maxUnhealthy: 100%, taint: {after: 2m}, " + test.prune + "}"
+				f.setOptions = setPrunerRole
+				f.setReady(corev1.ConditionTrue, "pruner")
+				f.setReady(corev1.ConditionUnknown, "failed")
+				if test.isServer {
+					f.nodes["failed"].Labels[kube.EtcdRole] = "true"
+				}
+				f.createNode("surplus")
+				f.start(time.Hour, "pruner")
+				f.eventually(5*time.Minute, f.areRecovered("failed"))
+
+				f.deleteNode("surplus")
+				f.advance(75 * time.Minute)
+				framework.Equal(f, f.report.Status.Recovery.HighWaterMark, test.wantPeak)
+			})
+		})
+	}
 }
 
 // TestRecoveryMustBeEnforced verifies that a failed Node is tainted only once node recovery is named in enforce, and the
