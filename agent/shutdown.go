@@ -103,7 +103,7 @@ func (s *shutdownStages) fatal(name string, run func(context.Context) error) fun
 }
 
 // shutdown runs every step, even if an earlier one fails. It returns an *EntriesLeftError if this node's entries were not
-// cleared, and only logs other errors. If you change a timeout here, update TestStepsFitIntoStopTimeout.
+// cleared, and only logs other errors. Together, the timeouts here must stay below StopTimeout.
 func (a *Agent) shutdown(stages *shutdownStages) error {
 	start := time.Now()
 	a.setPhase(phaseStopping)
