@@ -40,7 +40,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "TooManyStale",
-			Meaning: "The share of stale entries, or the drop in Nodes within an hour, exceeds `maxStale` and involves at least five nodes, so agents hold the removals for one hour.",
+			Meaning: "The share of stale entries, or the drop in Nodes within an hour, exceeds `maxStale` and involves at least five nodes, so agents hold the removals for an hour, or longer for an old backlog.",
 			Advice:  "Check that the Nodes were deleted on purpose. To remove the entries now, run `unstale sweep`.",
 		},
 		{

@@ -121,7 +121,7 @@ func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) (r
 			run.report.AddMessage(status.OK, "nothing was removed, because the target is not enforced")
 		}
 		if cause := run.wouldHold(stale); cause != "" {
-			run.report.AddMessage(status.OK, cause+", so Enforce mode would wait for up to an hour")
+			run.report.AddMessage(status.OK, cause+", so Enforce mode would wait for up to an hour, and possibly longer for an old backlog")
 		}
 		return run.finish(), run.requeueAfter
 	}
@@ -130,7 +130,7 @@ func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) (r
 	run.updateCandidates(stale)
 	if cause := run.applyHold(stale); cause != "" {
 		run.report.AddMessage(status.TooManyStale,
-			cause+", so removals are held for an hour; if the nodes are gone for good, approve their removal with the sweep command")
+			cause+", so removals are held for an hour, or longer for an old backlog; if the nodes are gone for good, approve their removal with the sweep command")
 		for _, it := range stale {
 			if run.now().Before(it.candidate.holdEnd) {
 				r.tracker.SetHeld(it.Node)
