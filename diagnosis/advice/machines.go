@@ -92,6 +92,9 @@ func keepControlPlane(f *facts) *stuck.Step {
 		renamed := checkRenamedHost(f)
 		step.Action, step.HelpURL = renamed.Action, renamed.HelpURL
 		step.Instruction = renamed.Instruction + " Leave the machine on, and restore its old hostname or repair its kubelet."
+		if f.Tainted {
+			step.Instruction += " If it is the same machine, remove the out-of-service taint from " + f.Name + " now."
+		}
 	case f.Outage != "":
 		step.Action, step.HelpURL = stuck.CheckNetwork, stuck.HelpURL+"#many-nodes-at-once"
 		step.Instruction = "Check the network: " + f.Outage + ". " + step.Instruction
@@ -101,6 +104,9 @@ func keepControlPlane(f *facts) *stuck.Step {
 			" too. A Ready Node counts only if its own address is in the EndpointSlice default/kubernetes."
 	}
 	switch {
+	case f.RenamedTo != "":
+		step.Expect += " Other steps follow once the other machines of the control plane are a working majority. " +
+			"If there are too few of them, plan for an outage before you follow this page:"
 	case f.AgentRuns && f.Tainted:
 		step.Expect += " Its unstale agent is still running, so remove the out-of-service taint now."
 	case f.Ready.Reports() && f.Tainted:

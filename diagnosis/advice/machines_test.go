@@ -43,6 +43,10 @@ type controlPlane struct {
 	// stopped is the number of Ready others whose API server has stopped, and has left the EndpointSlice. Without a label, nothing
 	// would show that such a Node is a server.
 	stopped int
+	// renamed names a server whose machine has a second Node. That of w is the new, Ready one, and that of another server is the old one.
+	renamed string
+	// slice is "usable" if the EndpointSlice exists although the labels would do, and "foreign" if it has the address of no Node.
+	slice string
 }
 
 func controlPlanes() (all []controlPlane) {
@@ -50,6 +54,16 @@ func controlPlanes() (all []controlPlane) {
 		for _, size := range []int{1, 2, 3, 5} {
 			for othersReady := range size {
 				all = append(all, controlPlane{labeled: labeled, size: size, othersReady: othersReady})
+			}
+		}
+	}
+	for _, renamed := range []string{"w", "other-1"} {
+		for _, p := range []controlPlane{{size: 2, othersReady: 1}, {size: 3, othersReady: 1}, {size: 3, othersReady: 2}} {
+			p.renamed = renamed
+			all = append(all, p)
+			for _, slice := range []string{"", "usable", "foreign"} {
+				p.labeled, p.slice = true, slice
+				all = append(all, p)
 			}
 		}
 	}
@@ -88,8 +102,16 @@ func (p controlPlane) serve(t *testing.T, w nodeState, now time.Time) *kube.Clie
 			metadata += fmt.Sprintf(", deletionTimestamp: %q", anHourAgo)
 		}
 		address := fmt.Sprint("10.0.0.", i+1)
-		nodes = append(nodes, fmt.Sprintf("{metadata: {%s}, spec: {unschedulable: %t, taints: [%s]}, status: {addresses: [{type: InternalIP, address: %s}], %s}}",
-			metadata, state.terminating, state.taint, address, ready(state.ready)))
+		machine := fmt.Sprintf("addresses: [{type: InternalIP, address: %s}], nodeInfo: {systemUUID: uuid-%d}", address, i)
+		nodes = append(nodes, fmt.Sprintf("{metadata: {%s}, spec: {unschedulable: %t, taints: [%s]}, status: {%s, %s}}",
+			metadata, state.terminating, state.taint, machine, ready(state.ready)))
+		if name == p.renamed {
+			status := "Unknown"
+			if name == "w" {
+				status = "True"
+			}
+			nodes = append(nodes, fmt.Sprintf("{metadata: {name: second, labels: {%s}}, status: {%s, %s}}", role, machine, ready(status)))
+		}
 		if i == 0 || i > p.stopped {
 			endpoints = append(endpoints, "{addresses: ["+address+"]}")
 		}
@@ -104,7 +126,10 @@ func (p controlPlane) serve(t *testing.T, w nodeState, now time.Time) *kube.Clie
 		"persistentvolumes": list(`{metadata: {name: data}, status: {phase: Bound}, spec: {local: {path: /d}, claimRef: {namespace: shop, name: data},
 			nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [w]}]}]}}}}`),
 	}
-	if !p.labeled || p.stopped > 0 {
+	if p.slice == "foreign" {
+		endpoints = []string{"{addresses: [192.0.2.1]}"}
+	}
+	if !p.labeled || p.stopped > 0 || p.slice != "" {
 		responses[stuck.APIServerSlice.Name] = "{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: kubernetes}, endpoints: [" +
 			strings.Join(endpoints, ", ") + "]}"
 	}
@@ -150,12 +175,12 @@ func TestEveryRuleSparesTheControlPlane(t *testing.T) {
 						n = &result.Nodes[i]
 					}
 					isNeeded := (s.ready != "True" || s.terminating) && 2*(plane.othersReady-plane.stopped) <= plane.size
-					isOff := s.ready == "Unknown" && (s.taint == byHand || s.taint == byCloud)
+					isOff := s.ready == "Unknown" && plane.renamed != "w" && (s.taint == byHand || s.taint == byCloud)
 					checkEveryRule(t, *n, isNeeded && !isOff)
 					if n.State == stuck.Unknown {
 						renamed := *n
 						renamed.RenamedTo, n.AgentRuns = "new", true
-						checkEveryRule(t, renamed, isNeeded && !isOff)
+						checkEveryRule(t, renamed, isNeeded)
 						checkEveryRule(t, *n, isNeeded)
 					}
 				})

@@ -156,10 +156,11 @@ func newFacts(n *stuck.Node, findings []storage.Finding, cluster Cluster) *facts
 }
 
 // mustStayOn reports whether the cluster may depend on the machine. The operator or the cloud provider can say with a taint that
-// it is off, unless its agent runs. The taint of node recovery does not say that, because a label can be its only proof.
+// it is off, unless it shows a sign of life. The taint of node recovery does not say that, because a label can be its only proof.
 func (f *facts) mustStayOn() bool {
 	isDeclaredOff := f.unknown && (f.TaintedByHand || f.ShutDown)
-	return f.MayServeAPI && (f.AgentRuns || !isDeclaredOff)
+	isOn := f.AgentRuns || f.RenamedTo != ""
+	return f.MayServeAPI && (isOn || !isDeclaredOff)
 }
 
 func (f *facts) hasNoKubelet() bool { return f.unknown || f.gone }

@@ -196,6 +196,10 @@ func TestNextStep(t *testing.T) {
 		host("x", "True", server, "10.0.0.2", "")(f)
 		host("z", "True", server, "10.0.0.3", "")(f)
 	}
+	renamedServer := func(f *fixture) {
+		host("w", "Unknown", server, "10.0.0.1", "u")(f)
+		host("new", "True", server, "10.0.0.1", "u")(f)
+	}
 	sliceFails := func(code int, reason metav1.StatusReason) part {
 		return func(f *fixture) {
 			f.Proxy.SetFault(func(r *http.Request) *apiserver.Fault {
@@ -278,6 +282,11 @@ func TestNextStep(t *testing.T) {
 			want: "CheckRenamedHost", says: "Node new", omit: "etcd"},
 		{name: "renamed server", parts: []part{host("w", "Unknown", etcd, "10.0.0.1", "u"), host("new", "True", etcd, "10.0.0.1", "u")},
 			want: "CheckRenamedHost", says: "etcd"},
+		{name: "one of three servers is renamed", want: "CheckRenamedHost", says: "reboot the machine", omit: "Check the API server",
+			parts: []part{renamedServer, host("x", "True", server, "10.0.0.2", "x"), host("z", "True", server, "10.0.0.3", "z"), apiServers("10.0.0.1", "10.0.0.2", "10.0.0.3")}},
+		{name: "one of two servers is renamed", parts: []part{renamedServer, others(1, "True", 0, server)}, want: "CheckRenamedHost", says: stayOn, omit: "reboot"},
+		{name: "another server has returned as a worker", want: "RepairMachine", says: stayOn,
+			parts: []part{w("Unknown", server, ""), host("old", "Unknown", server, "10.0.0.1", "u"), host("new", "True", "", "10.0.0.1", "u"), others(1, "True", 0, server)}},
 		{name: "renamed and NotReady", parts: []part{host("w", "Unknown", "", "10.0.0.1", "u"), host("new", "False", "", "10.0.0.1", "u"), pod("")},
 			want: "CheckRenamedHost"},
 		{name: "renamed and off", parts: []part{host("w", "Unknown", "", "10.0.0.1", "u"), host("new", "Unknown", "", "10.0.0.1", "u"), pod("")}, want: taint},

@@ -34,59 +34,74 @@ func readAPIServers(ctx context.Context, client *kube.Client) (sets.Set[netip.Ad
 	return addresses, nil
 }
 
-// markControlPlane adds the Nodes that have the address of an API server to the control plane, because many installers set no role
-// label. It then sets MayServeAPI, for the API servers and for etcd separately.
-func (c *cluster) markControlPlane() {
-	owners := map[netip.Addr]sets.Set[*Node]{}
-	for _, n := range c.nodes {
-		for ip := range c.apiServers.Intersection(sets.New(n.addresses...)) {
-			if owners[ip] == nil {
-				owners[ip] = sets.New[*Node]()
+// markControlPlane adds the machines that have the address of an API server to the control plane, because many installers set no role
+// label. It then sets MayServeAPI, for the API servers and for etcd separately. It counts machines and not Nodes, because a renamed
+// host is still one member.
+func (c *cluster) markControlPlane(machines []*machine) {
+	owners := map[netip.Addr]sets.Set[*machine]{}
+	for _, m := range machines {
+		for _, n := range m.nodes {
+			for ip := range c.apiServers.Intersection(sets.New(n.addresses...)) {
+				if owners[ip] == nil {
+					owners[ip] = sets.New[*machine]()
+				}
+				owners[ip].Insert(m)
 			}
-			owners[ip].Insert(n)
 		}
 	}
-	apiServers, etcd := map[*Node]bool{}, map[*Node]bool{}
-	for _, nodes := range owners {
-		for n := range nodes {
+	apiServers, etcd := map[*machine]bool{}, map[*machine]bool{}
+	for _, sharing := range owners {
+		for m := range sharing {
 			// Behind a NAT, workers can have the address too, and they must not make up a majority.
-			n.ControlPlane, apiServers[n] = true, apiServers[n] || len(nodes) == 1
+			apiServers[m] = apiServers[m] || len(sharing) == 1
 		}
 	}
 	var unproven []string
-	for _, n := range c.nodes {
-		if n.runsAPIServer {
+	for _, m := range machines {
+		// The label of an old Node makes its machine a member, but not a working one, because it may have returned as a worker.
+		current := m.currentNode()
+		if slices.ContainsFunc(m.nodes, func(n *Node) bool { return n.runsAPIServer }) {
 			// A Ready kubelet does not show that its API server works, so the label counts only if the slice names no Node.
-			apiServers[n] = apiServers[n] || len(owners) == 0
-			if !apiServers[n] && n.isStaying() {
-				unproven = append(unproven, n.Name)
+			apiServers[m] = apiServers[m] || (current.runsAPIServer && len(owners) == 0)
+			if !apiServers[m] && current.isStaying() {
+				unproven = append(unproven, current.Name)
 			}
 		}
-		if n.runsEtcd {
-			etcd[n] = true
+		if slices.ContainsFunc(m.nodes, func(n *Node) bool { return n.runsEtcd }) {
+			etcd[m] = current.runsEtcd
 		}
 	}
 	slices.Sort(unproven)
-	for n := range apiServers {
-		n.UnprovenServers = unproven
-	}
-	markPossibleServers(apiServers)
-	markPossibleServers(etcd)
-}
-
-// markPossibleServers sets MayServeAPI for the members that are down or terminating, unless the other working ones are a majority.
-// The API server has answered, so it runs somewhere, and so do most members of etcd. Their containers outlive a failed kubelet.
-func markPossibleServers(isCertainByMember map[*Node]bool) {
-	staying := 0
-	for n, isCertain := range isCertainByMember {
-		if isCertain && n.isStaying() {
-			staying++
+	for m := range apiServers {
+		for _, n := range m.nodes {
+			n.UnprovenServers = unproven
 		}
 	}
-	for n := range isCertainByMember {
-		isLeaving := n.State.IsDown() || !n.DeletionTime.IsZero()
-		if isLeaving && 2*staying <= len(isCertainByMember) {
-			n.MayServeAPI = true
+	markMembers(apiServers)
+	markMembers(etcd)
+}
+
+// markMembers sets ControlPlane for the Nodes of the members. It sets MayServeAPI for those that are down or terminating, unless the
+// other working machines are a majority. The API server has answered, so it runs somewhere, and so do most members of etcd. Their
+// containers outlive a failed kubelet.
+func markMembers(isCertainByMember map[*machine]bool) {
+	working := sets.New[*machine]()
+	for m, isCertain := range isCertainByMember {
+		if isCertain && m.currentNode().isStaying() {
+			working.Insert(m)
+		}
+	}
+	for m := range isCertainByMember {
+		others := len(working)
+		if working.Has(m) { // the steps for its old Node would stop it
+			others--
+		}
+		for _, n := range m.nodes {
+			n.ControlPlane = true
+			isLeaving := n.State.IsDown() || !n.DeletionTime.IsZero()
+			if isLeaving && 2*others <= len(isCertainByMember) {
+				n.MayServeAPI = true
+			}
 		}
 	}
 }

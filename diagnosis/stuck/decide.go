@@ -2,6 +2,7 @@ package stuck
 
 import (
 	"cmp"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -44,9 +45,10 @@ func (c *cluster) isOlder(t time.Time, age time.Duration) bool {
 func (c *cluster) decide() *Result {
 	result := &Result{Others: map[string]*Node{}, Absent: map[string]*Node{}, ByAddress: map[netip.Addr]string{}, ByHostname: map[string]string{}}
 	result.APIServers = c.apiServers.UnsortedList()
-	c.markControlPlane()
+	machines := c.groupByMachine()
+	markRenamedHosts(machines)
+	c.markControlPlane(machines)
 	c.markOutages()
-	c.markRenamedHosts()
 	result.ByMissingHostname = c.markSelectedNodes()
 	earlier := c.podsOfEarlierNodes()
 
@@ -123,25 +125,52 @@ func (n *Node) isInScope() bool {
 	return n.selected || hasAttachment || len(n.Pods)+len(n.LocalVolumes) > 0
 }
 
-// markRenamedHosts sets RenamedTo for each Unknown Node. It compares the addresses too, because cloned machines can share a UUID.
-func (c *cluster) markRenamedHosts() {
-	type host struct {
+// machine holds the Nodes of one host, which has several after it was renamed. Those whose kubelet reports come first.
+type machine struct{ nodes []*Node }
+
+func (m *machine) currentNode() *Node { return m.nodes[0] }
+
+// groupByMachine groups the Nodes by their system UUID. It compares the addresses too, because cloned machines can share a UUID.
+func (c *cluster) groupByMachine() (machines []*machine) {
+	var reporting, silent []*Node
+	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
+		if n := c.nodes[name]; n.Ready.Reports() {
+			reporting = append(reporting, n)
+		} else {
+			silent = append(silent, n)
+		}
+	}
+
+	type identity struct {
 		systemUUID string
 		address    netip.Addr
 	}
-	reporting := map[host]string{}
-	for _, n := range c.nodes {
-		if n.Ready.Reports() && n.systemUUID != "" {
-			for _, ip := range n.addresses {
-				h := host{n.systemUUID, ip}
-				reporting[h] = max(reporting[h], n.Name)
+	known := map[identity]*machine{}
+	for _, n := range slices.Concat(reporting, silent) {
+		var m *machine // if several match, one that is on is the safe choice
+		for _, ip := range n.addresses {
+			if other := known[identity{n.systemUUID, ip}]; other != nil && (m == nil || other.currentNode().Ready.Reports()) {
+				m = other
 			}
 		}
+		if m == nil || n.systemUUID == "" {
+			m = &machine{}
+			machines = append(machines, m)
+		}
+		m.nodes = append(m.nodes, n)
+		for _, ip := range n.addresses {
+			known[identity{n.systemUUID, ip}] = m
+		}
 	}
-	for _, n := range c.nodes {
-		if n.State == Unknown {
-			for _, ip := range n.addresses {
-				n.RenamedTo = max(n.RenamedTo, reporting[host{n.systemUUID, ip}])
+	return machines
+}
+
+// markRenamedHosts sets RenamedTo for each Unknown Node whose machine reports under another name.
+func markRenamedHosts(machines []*machine) {
+	for _, m := range machines {
+		for _, n := range m.nodes {
+			if n.State == Unknown && m.currentNode().Ready.Reports() {
+				n.RenamedTo = m.currentNode().Name
 			}
 		}
 	}

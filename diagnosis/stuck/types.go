@@ -129,11 +129,11 @@ type Node struct {
 	TaintedByHand bool   `json:"-"` // that taint is not node recovery's
 	ShutDown      bool   `json:"-"` // it has the cloud provider's shutdown taint
 	Parked        bool   `json:"-"` // it has the keep annotation
-	ControlPlane  bool   `json:"-"` // it has the role of a control plane or etcd node, or the address of an API server
+	ControlPlane  bool   `json:"-"` // its machine has the role of a control plane or etcd node, or the address of an API server
 	Karpenter     bool   `json:"-"` // it has KarpenterFinalizer
 	Machine       string `json:"-"` // its Machine, as NAMESPACE/NAME
 	OpenShift     bool   `json:"-"` // that Machine belongs to OpenShift, and not to Cluster API
-	// MayServeAPI is true for a control plane Node that is down or terminating, unless the other working ones are a majority.
+	// MayServeAPI is true for a control plane Node that is down or terminating, unless the other working machines are a majority.
 	MayServeAPI bool `json:"-"`
 	// UnprovenServers names the Ready control plane Nodes that do not count toward that majority, because APIServerSlice does not
 	// show that their API servers work. It is sorted.
