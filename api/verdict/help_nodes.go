@@ -34,7 +34,7 @@ var nodeHelp = HelpSection{
 		{
 			Name: "ControlPlane", Verdict: "Refuse",
 			Meaning: "unstale never deletes a control plane or etcd Node, because that can remove an etcd member. It can taint one.",
-			Advice:  "Repair the machine. If it is gone for good, remove its etcd member, and then delete the Node.",
+			Advice:  "Repair this Node's machine. If it is gone for good, remove its etcd member, and then delete the Node.",
 		},
 		{
 			Name: "NotOptedIn", Verdict: "Refuse",
@@ -44,7 +44,7 @@ var nodeHelp = HelpSection{
 		{
 			Name: "AgentRunning", Verdict: "Refuse",
 			Meaning: "The node's unstale agent still responds, so the machine is running.",
-			Advice:  "Repair the kubelet, or restart or replace the machine.",
+			Advice:  "Repair the kubelet, or restart or replace this Node's machine.",
 		},
 		{
 			Name: "InsufficientMembers", Verdict: "Refuse",
@@ -78,7 +78,7 @@ var nodeHelp = HelpSection{
 		{
 			Name: "MachineExists", Verdict: "Refuse",
 			Meaning: "The machine might be running, because its Lease was just renewed or its infrastructure object exists. Or it is only shut down, which rules out deletion.",
-			Advice:  "Repair the kubelet, or start, replace or delete the machine.",
+			Advice:  "Repair the kubelet, or start, replace or delete this Node's machine.",
 		},
 		{
 			Name: "NoInfrastructure", Verdict: "Refuse",
@@ -93,7 +93,8 @@ var nodeHelp = HelpSection{
 		{
 			Name: "VolumeAttached", Verdict: "Refuse",
 			Meaning: "A VolumeAttachment still refers to the Node, so it is not deleted.",
-			Advice:  "Once the machine is off, detach the volume, or add the out-of-service taint.",
+			Advice: "Once this Node's machine is off, give the Node the out-of-service taint. If the volume stays attached, follow `unstale why NODE`. " +
+				"Detach it only from that machine, because it may already be in use on another node.",
 		},
 		{
 			Name: "RateLimited", Verdict: "Refuse",

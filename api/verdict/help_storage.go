@@ -8,7 +8,7 @@ var storageHelp = HelpSection{
 		{
 			Name: "AttachedToDeletedNode", Verdict: "Keep",
 			Meaning: "A VolumeAttachment refers to a Node that does not exist. This can prevent the volume from attaching to another node.",
-			Advice:  "Confirm that the machine is shut down, and then let the CSI driver detach the volume. Forcing a volume to detach from a running machine can corrupt data.",
+			Advice:  "Confirm that the deleted Node's machine is shut down, and then let the CSI driver detach the volume from that machine. The volume may already be in use on another node, and must stay attached there. Forcing a volume to detach from a running machine can corrupt data.",
 		},
 		{
 			Name: "PinnedToDeletedNode", Verdict: "Keep",

@@ -14,10 +14,12 @@ import (
 	"github.com/unstale/unstale/status/document"
 )
 
-const (
-	goneForGood = ", and the machine is gone for good"
-	endMachine  = ", first end the machine at its provider, and remove its etcd member if it has one. Then remove that one finalizer"
-)
+const goneForGood = ", and the machine is gone for good"
+
+// endMachine continues the precondition for removing the finalizer of the named object, which stands for a machine.
+func endMachine(name string) string {
+	return ", first end the machine of " + name + " at its provider, and remove its etcd member if it has one. Then remove that one finalizer"
+}
 
 func releasePod(f *facts) *stuck.Step {
 	p := first(f.Pods, func(p stuck.Pod) bool { return p.Held })
@@ -89,7 +91,7 @@ func releaseNode(f *facts) *stuck.Step {
 	if !f.unknown || len(f.Finalizers) == 0 {
 		return nil
 	}
-	step := removeFinalizer("the Node", []string{"node", f.Name}, f.Finalizers[0], 0, endMachine)
+	step := removeFinalizer("the Node", []string{"node", f.Name}, f.Finalizers[0], 0, endMachine(f.Name))
 	step.Instruction = nameOnlyCopies(f.OnlyCopies) + step.Instruction
 	step.Expect = "The Node disappears with its last finalizer."
 	return step
@@ -103,7 +105,7 @@ func checkNodeFinalizer(f *facts) *stuck.Step {
 	return &stuck.Step{
 		Action: stuck.CheckFinalizer,
 		Instruction: nameOnlyCopies(f.OnlyCopies) + checkController("the Node", f.Finalizers[0]) +
-			", drain the Node, end its machine at its provider, and remove its etcd member if it has one. Then remove that one finalizer.",
+			", drain the Node " + f.Name + ", end its machine at its provider, and remove its etcd member if it has one. Then remove that one finalizer.",
 		Expect: "The controller may only be waiting for a drain or a volume. The machine's disks can also hold data that unstale does not see, " +
 			"such as that of hostPath volumes. Once the machine is off, its Node becomes Unknown, and the command for the finalizer follows.",
 		CanLoseData: true,
@@ -155,7 +157,7 @@ func forHungDeletion(d *scan.HungDeletion, nodes []*scan.Node) *stuck.Step {
 	case mention.InUse != "": // without the finalizer, the garbage collector would delete what runs there
 		step.Instruction += " The object also names " + mention.InUse + ", so the controller may be protecting something that is still in use."
 	case d.Machine: // without its object, a machine that still runs is lost to its controller
-		step.Instruction = nameOnlyCopies(volumes) + checkController(d.String(), d.Finalizers[i]) + endMachine + "."
+		step.Instruction = nameOnlyCopies(volumes) + checkController(d.String(), d.Finalizers[i]) + endMachine(d.String()) + "."
 	default:
 		step = removeFinalizer(d.String(), d.Kubectl("patch")[1:], d.Finalizers[i], i, "")
 	}

@@ -34,7 +34,7 @@ func checkDrain(f *facts) *stuck.Step {
 		// Once the Node is drained, its controller may end the machine.
 		Instruction: nameOnlyCopies(f.OnlyCopies) + "The deletion of the Node may be waiting for what still runs on it: " + phrase.List(f.Undrained, maxListedNames) +
 			". Let that finish, or find out what keeps it from being evicted, such as a PodDisruptionBudget or the annotation karpenter.sh/do-not-disrupt.",
-		Expect: "If nothing protects a pod and it still stays, check the controller of the Node's finalizers, or drain the Node yourself. " +
+		Expect: "If nothing protects a pod and it still stays, check the controller of the Node's finalizers, or drain the Node " + f.Name + " yourself. " +
 			"Other steps follow once these pods are gone.",
 	}
 	if p := first(f.Pods, isOverdue); p != nil {
@@ -64,7 +64,7 @@ func repairMachine(f *facts) *stuck.Step {
 	}
 	step := &stuck.Step{
 		Action:      stuck.RepairMachine,
-		Instruction: rebooting(f) + "Repair the machine, or power it off.",
+		Instruction: rebooting(f) + "Repair " + f.machine() + ", or power it off.",
 		Expect:      "Its kubelet reports, so the machine is on. " + doNotForce + " Once the machine is off, its Node becomes Unknown, and other steps follow.",
 	}
 	if f.Tainted {
@@ -112,10 +112,10 @@ func keepControlPlane(f *facts) *stuck.Step {
 	case f.Ready.Reports() && f.Tainted:
 		step.Expect += " Its kubelet reports, so remove the out-of-service taint now."
 	case f.isOutOfService():
-		step.Expect += " Node recovery has tainted the Node. If you know that the machine is already off, overwrite that taint with " +
+		step.Expect += " Node recovery has tainted the Node. If you know that " + f.machine() + " is already off, overwrite that taint with " +
 			outOfService + ", and other steps follow."
 	case f.unknown && !f.AgentRuns:
-		step.Expect += " If you know that the machine is already off, give its Node the taint " + outOfService + ", and other steps follow." + taintScope(f)
+		step.Expect += " If you know that " + f.machine() + " is already off, give its Node the taint " + outOfService + ", and other steps follow." + taintScope(f)
 	}
 	return step
 }
@@ -125,15 +125,15 @@ func checkRenamedHost(f *facts) *stuck.Step {
 		Action: stuck.CheckRenamedHost,
 		Instruction: "Check whether the host was renamed: the Node " + f.RenamedTo + " has the same address and system UUID, and its kubelet reports. " +
 			"If so, the machine is on, and its volumes may be mounted, so do not taint this Node.",
-		Expect: "Either restore the old hostname, which also makes its local volumes usable again, or reboot the machine and then delete this Node. " +
-			"If this is another machine, delete this Node once it is off.",
+		Expect: "Either restore the old hostname, which also makes its local volumes usable again, or reboot the machine that now runs as " + f.RenamedTo +
+			", and then delete this Node, " + f.Name + ". If they are different machines, delete the Node " + f.Name + " once its own machine is off.",
 		HelpURL: stuck.HelpURL + "#renamed-hosts",
 	}
 	if f.gone {
 		step.Instruction = "Check whether the host was renamed: the Node " + f.RenamedTo + " has a matching name or address, and its kubelet reports. " +
 			"If so, the machine is on, and its data is intact, so delete nothing."
 		step.Expect = "Restore the old hostname, or replace each local volume with one that names the new Node. " +
-			"If this was another machine, and it is gone for good, remove what is listed above by hand."
+			"If this was another machine, and it is gone for good, remove by hand what is listed above for " + f.Name + "."
 	}
 	if f.ControlPlane {
 		step.Instruction += " Both Nodes may stand for one etcd member, so back up etcd and check its members before you delete either."
@@ -142,13 +142,16 @@ func checkRenamedHost(f *facts) *stuck.Step {
 }
 
 // registerOrStop never says to power off the machine of a deleted Node, which may be running under a new name, or as the control plane.
-const registerOrStop = "Restart the kubelet, so that the Node registers again. If the Node is meant to be gone, stop its pods on that machine, including the agent, but not an API server or etcd."
+func registerOrStop(node string) string {
+	return "Restart the kubelet, so that the Node registers again. If the Node is meant to be gone, stop its pods on the machine of " + node +
+		", including the agent, but not an API server or etcd."
+}
 
 func repairKubelet(f *facts) *stuck.Step {
-	remedy := "Restart the kubelet and check its connection to the API server, or power the machine off."
+	remedy := "Restart the kubelet of " + f.Name + " and check its connection to the API server, or power the machine off."
 	outcome := "Once the machine is off, its agent is reported as missing within a few minutes, and other steps follow."
 	if f.gone {
-		remedy, outcome = registerOrStop, "Other steps follow a few minutes after its agent has stopped."
+		remedy, outcome = registerOrStop(f.Name), "Other steps follow a few minutes after its agent has stopped."
 	}
 	step := &stuck.Step{
 		Action:      stuck.RepairMachine,
@@ -169,7 +172,7 @@ func checkNetwork(f *facts) *stuck.Step {
 		Action:      stuck.CheckNetwork,
 		Instruction: "Check the network, the power and the control plane: " + f.Outage + ".",
 		Expect: "If these machines are only cut off from the network, their pods are still running. A taint or a deletion would start second copies, " +
-			"which can corrupt their volumes. Once you know that this machine is off, give its Node the taint " + outOfService + ", and other steps follow." +
+			"which can corrupt their volumes. Once you know that " + f.machine() + " is off, give its Node the taint " + outOfService + ", and other steps follow." +
 			taintScope(f),
 		HelpURL: stuck.HelpURL + "#many-nodes-at-once",
 	}
@@ -212,7 +215,7 @@ func deleteNode(f *facts) *stuck.Step {
 	}
 	step := &stuck.Step{
 		Action:      stuck.DeleteNode,
-		Instruction: rebooting(f) + left + " If you have switched it off on purpose, annotate it with " + keepSetting + ". If the machine is gone for good",
+		Instruction: rebooting(f) + left + " If you have switched it off on purpose, annotate it with " + keepSetting + ". If " + f.machine() + " is gone for good",
 		Args:        []string{"delete", "node", f.Name, "--wait=false"},
 		Expect:      "What the node leaves behind then becomes stale.",
 	}
@@ -246,7 +249,7 @@ const removeEtcdMember = ", first remove its etcd member, if it has one: a dead 
 
 // describeMachineDeletion continues the precondition of deleteNode. Deleting only the Node would leave a Machine that nothing replaces.
 func describeMachineDeletion(f *facts) (instruction, expect string) {
-	product, fallback := "Cluster API", "delete the Node."
+	product, fallback := "Cluster API", "delete the Node "+f.Name+"."
 	switch {
 	case f.OpenShift && f.ControlPlane:
 		product, instruction = "OpenShift", removeEtcdMember+"Then delete the OpenShift Machine "+f.Machine+"."
@@ -255,7 +258,7 @@ func describeMachineDeletion(f *facts) (instruction, expect string) {
 	default:
 		instruction = ", delete the Cluster API Machine " + f.Machine + " in the management cluster."
 		if f.ControlPlane { // Cluster API removes the member when it deletes a Machine
-			fallback = "remove the etcd member if it is still there, and delete the Node."
+			fallback = "remove the etcd member of " + f.Name + " if it is still there, and " + fallback
 		}
 	}
 	return instruction + " If that Machine no longer exists, " + fallback,

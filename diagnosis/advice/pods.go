@@ -69,7 +69,7 @@ func waitForPods(f *facts) *stuck.Step {
 	}
 	step := &stuck.Step{
 		Action:      stuck.Wait,
-		Instruction: "Wait a minute. Kubernetes deletes these pods by itself. If the machine is still on, stop them there, or they can run twice.",
+		Instruction: "Wait a minute. Kubernetes deletes these pods by itself. If " + f.machine() + " is still on, stop them there, or they can run twice.",
 		Expect:      checkControllerManager,
 	}
 	if len(f.attachments) > 0 {
@@ -142,8 +142,8 @@ func workload(p *stuck.Pod) string {
 // changingTemplate returns a sentence for the controllers that go on with the old template.
 func changingTemplate(p *stuck.Pod) string {
 	return map[schema.GroupKind]string{
-		stuck.ReplicaSetKind: " If the Deployment's old ReplicaSet still creates pods, delete that ReplicaSet.",
-		stuck.JobKind:        " The template of a Job cannot be changed, so delete the Job and create it again.",
+		stuck.ReplicaSetKind: " If the Deployment's old ReplicaSet, which owns " + p.String() + ", still creates pods, delete that ReplicaSet.",
+		stuck.JobKind:        " The template of a Job cannot be changed, so delete the Job of " + p.String() + ", and create it again.",
 	}[p.Controller]
 }
 

@@ -163,6 +163,9 @@ func (f *facts) mustStayOn() bool {
 	return f.MayServeAPI && (isOn || !isDeclaredOff)
 }
 
+// machine names the machine in a step that the operator takes by hand, where no command shows which one is meant.
+func (f *facts) machine() string { return "the machine of " + f.Name }
+
 func (f *facts) hasNoKubelet() bool { return f.unknown || f.gone }
 
 func (f *facts) isOutOfService() bool { return f.unknown && f.Tainted }

@@ -113,6 +113,10 @@ func TestNextStep(t *testing.T) {
 			f.Apply(status.VolumeAttachments.GroupVersionResource, "VolumeAttachment", "old", "", "attacher: disks.example.com, nodeName: w, source: {"+source+"}", "")
 		}
 	}
+	movedOn := func(f *fixture) {
+		f.Apply(status.VolumeAttachments.GroupVersionResource, "VolumeAttachment", "elsewhere", "",
+			"attacher: disks.example.com, nodeName: well, source: {persistentVolumeName: disk}", "attached: true")
+	}
 	orphan := attachment("persistentVolumeName: long-gone")
 	inline := attachment("inlineVolumeSpec: {accessModes: [ReadWriteOnce], csi: {driver: disks.example.com, volumeHandle: h}}")
 	volume := func(phase, key, values string) part {
@@ -310,7 +314,7 @@ func TestNextStep(t *testing.T) {
 		{name: "agent of an empty Node", parts: []part{dead}, agent: true, want: "RepairMachine"},
 
 		{name: "partition", parts: []part{dead, pod(""), others(2, "Unknown", 58*time.Minute, "")}, want: "CheckNetwork", says: "3 of 4 Nodes"},
-		{name: "partition, empty Node", parts: []part{dead, others(2, "Unknown", time.Hour, "")}, want: "CheckNetwork", says: "machine is off"},
+		{name: "partition, empty Node", parts: []part{dead, others(2, "Unknown", time.Hour, "")}, want: "CheckNetwork", says: "the machine of w is off"},
 		{name: "partition, other namespaces unknown", parts: []part{dead, pod(""), others(2, "Unknown", time.Hour, "")}, scoped: true,
 			want: "CheckNetwork", says: "every namespace"},
 		{name: "partition while others join", parts: []part{dead, pod(""), others(2, "Unknown", time.Hour, ""), others(5, "False", 0, "")}, want: "CheckNetwork"},
@@ -394,6 +398,9 @@ func TestNextStep(t *testing.T) {
 		{name: "orphaned attachment, terminating", parts: []part{tainted, orphan, deleted(status.VolumeAttachments, "old", `"example.com/hold"`)}, want: "CheckDriver"},
 		{name: "attachment without a PersistentVolume", parts: []part{tainted, inline}, want: "Wait"},
 		{name: "tainted, detach fails", parts: []part{tainted, detachFails}, want: "CheckDriver", says: "no route"},
+		{name: "tainted, volume has moved on", parts: []part{tainted, detachFails, movedOn}, want: "CheckDriver", says: "the machine of w", omit: "elsewhere"},
+		{name: "deleted, volume has moved on", parts: []part{detachFails, movedOn}, want: "CheckDriver", says: "in use on another node", omit: "elsewhere"},
+		{name: "volume has moved on after a detach", parts: []part{tainted, movedOn}, want: deleteNode},
 		{name: "deleted with an attachment", parts: []part{attached}, want: "DeleteAttachment: delete volumeattachment disk --wait=false (data)", says: "powered off"},
 		{name: "kept attachment", parts: []part{attached, kept(status.VolumeAttachments, "disk")}},
 		{name: "kept attachment, awaited", parts: []part{attached, kept(status.VolumeAttachments, "disk"), waiting("disk")}, want: "Wait"},

@@ -47,18 +47,22 @@ func checkDriver(f *facts) *stuck.Step {
 	if !f.hasNoKubelet() || a == nil {
 		return nil
 	}
+	volume := "the volume of VolumeAttachment " + a.Name
+	if a.Claim != "" {
+		volume = "the volume of claim " + a.Claim
+	}
 	step := &stuck.Step{
 		Action:      stuck.CheckDriver,
-		Instruction: "Check that the controller of the CSI driver runs on a healthy node. It has been asked to detach a volume, but has not.",
-		Expect: "Only if the driver will never act, and the machine is off, detach the volume in the storage system, " +
-			"and then remove the finalizer of VolumeAttachment " + a.Name + ".",
+		Instruction: "Check that the controller of the CSI driver runs on a healthy node. It has been asked to detach " + volume + ", but has not.",
+		Expect: "The volume may already be in use on another node, and must stay attached there. Only if the driver will never act, and " + f.machine() +
+			" is off, use the storage system to detach the volume from that machine alone. Then remove the finalizer of VolumeAttachment " + a.Name + ".",
 		HelpURL: stuck.HelpURL + "#a-volume-does-not-detach",
 	}
 	if !f.Complete {
 		step.Expect = "If the driver will never act, another step follows. " + readEverything().Instruction
 	}
 	if a.DetachError != "" {
-		step.Instruction = "Fix the CSI driver's error, after which the driver tries again. It cannot detach a volume: " + a.DetachError
+		step.Instruction = "Fix the CSI driver's error, after which the driver tries again. It cannot detach " + volume + ": " + a.DetachError
 	}
 	if !f.gone {
 		step.Expect += keepNode
@@ -111,7 +115,7 @@ func deleteClaim(f *facts) *stuck.Step {
 		Action:      stuck.DeleteClaim,
 		Instruction: restore + "Deleting the claim loses that data, so do it only if the data is lost anyway, or the application can rebuild it:",
 		Args:        slices.Concat([]string{"delete"}, claimRef(v), []string{"--wait=false"}),
-		Expect: "A StatefulSet then creates a new claim, and its pod starts with an empty volume. If the pod stays Pending, delete it. " +
+		Expect: "A StatefulSet then creates a new claim, and its pod starts with an empty volume. If the pod of that claim stays Pending, delete the pod. " +
 			"You have to recreate any other claim yourself. Let a database recover before you replace its next member.",
 		CanLoseData: true,
 	}
