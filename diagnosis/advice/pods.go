@@ -88,7 +88,8 @@ func changeSelector(f *facts) *stuck.Step {
 	change := "delete the pod, and create it again with another node selector or affinity."
 	if !p.Controller.Empty() {
 		change = "change the node selector or affinity in the pod template of " + workload(p) + ", or delete that workload. " +
-			"If an operator manages it, replace that member as the operator documents."
+			"If " + p.String() + " stays Pending after the change, delete that pod, because some controllers, such as a StatefulSet, do not replace it. " +
+			"If an operator manages the workload, replace that member as the operator documents."
 	}
 	restore := "Bring the machine back."
 	if f.State == stuck.NotFound {

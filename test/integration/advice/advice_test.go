@@ -61,6 +61,9 @@ func TestFollowingWhyEnds(t *testing.T) {
 			})
 		})
 	}
+	for _, kind := range []string{"StatefulSet", "Deployment"} {
+		wg.Go(func() { t.Run(kind+"-selector", func(t *testing.T) { followSelectorStep(t, c, kind) }) })
+	}
 	wg.Wait()
 }
 
@@ -170,16 +173,20 @@ func (s *scenario) changeTemplate(t *testing.T, step stuck.Step) {
 	if s.workload == "Job" {
 		return
 	}
-	resource, _ := meta.UnsafeGuessKindToResource(workload.GroupVersionKind())
-	waitFor(t, "the controller to see the new template", func() bool {
-		seen, _, _ := unstructured.NestedInt64(s.Get(t, resource, s.namespace, "app").Object, "status", "observedGeneration")
-		return seen >= workload.GetGeneration()
-	})
+	s.waitForController(t, workload)
 	if strings.Contains(step.Expect, "delete that ReplicaSet") {
 		for _, set := range old.Items {
 			must(t, client.Delete(t.Context(), set.GetName(), background))
 		}
 	}
+}
+
+func (s *scenario) waitForController(t *testing.T, workload *unstructured.Unstructured) {
+	resource, _ := meta.UnsafeGuessKindToResource(workload.GroupVersionKind())
+	waitFor(t, "the controller to see the new template", func() bool {
+		seen, _, _ := unstructured.NestedInt64(s.Get(t, resource, s.namespace, "app").Object, "status", "observedGeneration")
+		return seen >= workload.GetGeneration()
+	})
 }
 
 // get reads an object from the API server. It returns nil if there is none.

@@ -50,9 +50,7 @@ func (s *scenario) setUp(t *testing.T) {
 		finalizer = "example.com/termination" // no controller removes it
 	}
 	s.addNode(t, s.node, s.namespace, finalizer)
-	s.Apply(t, s.namespace, `{apiVersion: v1, kind: Namespace, metadata: {name: `+s.namespace+`}}
----
-{apiVersion: v1, kind: ServiceAccount, metadata: {name: default}, automountServiceAccountToken: false}`)
+	s.addNamespace(t)
 	if s.volume != "none" {
 		s.addVolume(t)
 	}
@@ -86,6 +84,12 @@ func (s *scenario) setUp(t *testing.T) {
 	if s.state != "Unknown" {
 		must(t, s.Dynamic().Resource(nodes).Delete(t.Context(), s.node, metav1.DeleteOptions{}))
 	}
+}
+
+func (s *scenario) addNamespace(t *testing.T) {
+	s.Apply(t, s.namespace, `{apiVersion: v1, kind: Namespace, metadata: {name: `+s.namespace+`}}
+---
+{apiVersion: v1, kind: ServiceAccount, metadata: {name: default}, automountServiceAccountToken: false}`)
 }
 
 // addVolume creates a volume that is named after the namespace, and its claim. It binds them too, because the controller
