@@ -86,7 +86,7 @@ func TestPresetsSetOnlyTargets(t *testing.T) {
 }
 
 // TestKuredPresetMatchesOnlySingleLocks verifies that the pattern extracts a node name only from a single node's lock.
-// A manual lock and a list of locks must not match, so that they are never removed.
+// A manual lock, one that expires and a list of locks must not match, so that they are never removed.
 func TestKuredPresetMatchesOnlySingleLocks(t *testing.T) {
 	target := mustParse(t, "presets: [kured]").StatusTargets()[0]
 	pattern := target.Paths[0].Pattern
@@ -95,6 +95,16 @@ func TestKuredPresetMatchesOnlySingleLocks(t *testing.T) {
 			name:     "single lock",
 			lock:     `{"nodeID":"worker-10","metadata":{"unschedulable":false},"created":"2026-07-01T12:00:00Z","TTL":0}`,
 			wantNode: "worker-10",
+		},
+		{
+			name:     "lock without a TTL",
+			lock:     `{"nodeID":"worker-10","metadata":{"unschedulable":false},"created":"2026-07-01T12:00:00Z"}`,
+			wantNode: "worker-10",
+		},
+		{
+			name:     "lock that expires",
+			lock:     `{"nodeID":"worker-10","metadata":{"unschedulable":false},"created":"2026-07-01T12:00:00Z","TTL":1800000000000}`,
+			wantNode: "",
 		},
 		{
 			name:     "manual lock",

@@ -266,6 +266,8 @@ func (s *search) isSearched(r kube.APIResource) bool {
 		return false
 	case r.IsCustom():
 		return r.Group != v1alpha1.SweepReports.Group
+	case r.String() == "daemonsets.apps": // for those of kured's locks that its preset does not match
+		return s.Node != ""
 	}
 	return traitsOf(r).isDiscovered || (searchedForMentions.Has(r.String()) && len(s.byName) > 0)
 }

@@ -1,8 +1,8 @@
 summary: >-
-  A kured reboot lock held by a deleted node. Requires a concurrency of 1. Agents require the DaemonSet kured in
-  kube-system; for any other, copy the target and change its namespace and names.
+  A kured reboot lock that never expires, held by a deleted node. Requires a concurrency of 1. Agents require the
+  DaemonSet kured in kube-system; for any other, copy the target and change its namespace and names.
 impact: No node reboots again, so updates that need a reboot are not applied.
-upstream: Leaks in some cases. The lock expires only if kured runs with --lock-ttl (kubereboot/kured#822).
+upstream: Leaks in some cases. The lock expires only if kured runs with --lock-ttl (kubereboot/kured#137).
 anyNamespace: true
 ---
 # Written by kured on the node that is about to reboot, and by people, under any name, to pause reboots. A lock is
@@ -24,7 +24,7 @@ entries:
     keys: [weave.works/kured-node-lock]
     nodeField: .
     # Captures nothing for "manual", the usual holder of a pause, nor for a list of locks, because removing the
-    # annotation would release all of them.
-    pattern: '^\{"nodeID":"(?:manual"|([^"]+)",.*"created":)'
+    # annotation would release all of them. It also skips a lock with a TTL, which kured leaves in place after it has expired.
+    pattern: '^\{"nodeID":"(?:manual"|([^"]+)",.*"created":"[^"]*"(?:,"TTL":0[,}]|\}))'
   gracePeriod: 1h
   lock: true

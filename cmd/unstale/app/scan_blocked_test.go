@@ -89,6 +89,17 @@ func TestLockIsTheOnlyTrace(t *testing.T) {
 		run("-o", "wide").expect(t, exitOK, "taken the lock by hand")
 	}
 
+	// The preset skips a lock that expires, and a list of locks. Only why finds them.
+	for _, change := range []*strings.Replacer{
+		strings.NewReplacer(`"TTL":0`, `"TTL":1800000000000`),
+		strings.NewReplacer(`'{`, `'{"maxOwners":2,"locks":[{`, `}'`, `}]}'`),
+	} {
+		server.Apply(t, "", change.Replace(kuredYAML("kured", "kube-system", "lost-1")))
+		run("--exit-code").expect(t, exitOK, cleanText)
+		run("why", "lost-1").expect(t, exitOK, "DaemonSet kube-system/kured", "edit it by hand").expectAbsent(t, "No node reboots", "unstale sweep")
+		run("why", "lost-10").expect(t, exitOK).expectAbsent(t, "kured")
+	}
+
 	for _, holder := range []string{"manual", "well-1", ""} {
 		takeLock(holder)
 		run("--exit-code").expect(t, exitOK, cleanText)
