@@ -52,6 +52,8 @@ type Target struct {
 	// Impact is that of the preset with a target of this name, so that it also applies to an adapted copy.
 	Impact     string
 	ReportOnly bool
+	// OnlyKey is set if the target covers a single key, such as one annotation.
+	OnlyKey string
 	// SweptOnlyByName is true if the target waits long, because the node might return.
 	SweptOnlyByName bool
 }
@@ -114,6 +116,7 @@ func (a *Adviser) forItem(node *scan.Node, item *scan.Item) string {
 func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) {
 	node := result.Nodes[0]
 	locks, guesses := a.forTargets(node, name)
+	locks = append(locks, a.forLocksOfDownNode(node)...)
 	guesses = append(guesses, a.forGuesses(result.PossiblyStale, name)...)
 	var releases []*stuck.Step
 	sign := signOfLife(node)
@@ -263,6 +266,41 @@ func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Adv
 		guesses = append(guesses, Advice{"Review and confirm the removal:", []string{a.Sweep(append(sets.List(targets), "--node="+name)...)}})
 	}
 	return locks, guesses
+}
+
+// forLocksOfDownNode returns the advice for the locks that an existing Node blocks, which no sweep releases. It has no command,
+// because the checks take time, and a command would then release the lock of whichever node holds it.
+func (a *Adviser) forLocksOfDownNode(node *scan.Node) (locks []Advice) {
+	blocksLocks := node.State.IsDown() && slices.ContainsFunc(node.Blocks, func(b stuck.Blocked) bool { return b.Lock })
+	hasRenameStep := node.RenamedTo != "" && node.NextStep != nil // which restores the Node or deletes it
+	if !blocksLocks || hasRenameStep {
+		return nil
+	}
+	for _, item := range node.Items {
+		if !item.IsLock {
+			continue
+		}
+		lock := "the " + item.Lock().String()
+		var text string
+		switch {
+		case node.ControlPlane:
+			text = "Keep " + lock + " until the machine of " + node.Name + " is repaired or replaced. " +
+				"It belongs to the control plane, so the reboot of another member could cost the majority."
+		case node.Ready.Reports() || node.AgentRuns:
+			text = "Keep " + lock + ", and repair " + node.Name + ". Its machine is on, so it may still be using the lock."
+		default:
+			byHand := "delete that object if it still names " + item.Key
+			if item.Path != "" {
+				entry := cmp.Or(a.Target(item.Target).OnlyKey, "its entry")
+				byHand = "edit that object, and remove " + entry + " from " + item.Path + " if it still names " + item.Key
+			}
+			text = "If the Node " + node.Name + " is to stay, first rule out that the next holder of the lock would fail in the same way, " +
+				"for example because of a bad update, and check that every Node of the control plane is Ready. " +
+				"Then release " + lock + " by hand: " + byHand + ". Once the machine is back, uncordon " + node.Name + " yourself."
+		}
+		locks = append(locks, Advice{Text: text})
+	}
+	return locks
 }
 
 func askAboutHolder(node *scan.Node, name string) string {

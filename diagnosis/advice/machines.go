@@ -214,10 +214,11 @@ func deleteNode(f *facts) *stuck.Step {
 		left = returning(&f.Pods[0]) + ". Removing the Node also ends that, and nothing else is left on it."
 	}
 	step := &stuck.Step{
-		Action:      stuck.DeleteNode,
-		Instruction: rebooting(f) + left + " If you have switched it off on purpose, annotate it with " + keepSetting + ". If " + f.machine() + " is gone for good",
-		Args:        []string{"delete", "node", f.Name, "--wait=false"},
-		Expect:      "What the node leaves behind then becomes stale.",
+		Action: stuck.DeleteNode,
+		Instruction: rebooting(f) + left + " If you have switched it off on purpose, or it awaits repair, annotate it with " + keepSetting +
+			" until it is back. If " + f.machine() + " is gone for good",
+		Args:   []string{"delete", "node", f.Name, "--wait=false"},
+		Expect: "What the node leaves behind then becomes stale.",
 	}
 	if f.Machine != "" || f.Karpenter {
 		step.Instruction = nameOnlyCopies(f.OnlyCopies) + step.Instruction

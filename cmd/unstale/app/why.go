@@ -100,6 +100,9 @@ func (c *cluster) adviser() *advice.Adviser {
 			if target.FromPreset {
 				t.Preset, t.ManualStep = preset.Name, preset.ManualStep
 			}
+			if len(target.Paths) == 1 && len(target.Paths[0].Keys) == 1 {
+				t.OnlyKey = target.Paths[0].Keys[0]
+			}
 			return t
 		},
 		Sweep:   func(args ...string) string { return c.opts.suggestCommand(c.cmd, "sweep", args...) },

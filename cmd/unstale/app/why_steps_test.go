@@ -25,10 +25,11 @@ import (
 func TestWhyDuringIncident(t *testing.T) {
 	f := newFixtureOn(t, emptyServer(t))
 	f.server.CreateNodes(t, "well-1", "well-2")
-	node := func(name, ready string, age time.Duration) {
-		f.server.Apply(t, "", fmt.Sprintf(`{apiVersion: v1, kind: Node, metadata: {name: %s}, status: {conditions: [{type: Ready, status: %q, lastTransitionTime: %q}]}}`,
-			name, ready, time.Now().Add(-age).UTC().Format(time.RFC3339)))
+	nodeWith := func(metadata, name, ready string, age time.Duration) {
+		f.server.Apply(t, "", fmt.Sprintf(`{apiVersion: v1, kind: Node, metadata: {name: %s, %s}, status: {conditions: [{type: Ready, status: %q, lastTransitionTime: %q}]}}`,
+			name, metadata, ready, time.Now().Add(-age).UTC().Format(time.RFC3339)))
 	}
+	node := func(name, ready string, age time.Duration) { nodeWith("", name, ready, age) }
 	for i := range 6 { // so that the dead Nodes are no outage
 		node(fmt.Sprint("ready-", i), "True", time.Hour)
 	}
@@ -230,6 +231,21 @@ func TestWhyDuringIncident(t *testing.T) {
   paths: [{path: metadata.annotations, keys: [weave.works/kured-node-lock], nodeField: ., pattern: '"nodeID":"([^"]+)"'}]}]`)
 			framework.Equal(t, strings.Contains(f.run().expect(t, exitOK).stdout, "lock of"), isLock)
 		}
+
+		const release, keep, parked = "release the lock of DaemonSet default/kured by hand", "Keep the lock", `annotations: {unstale.dev/keep: "true"}`
+		why("locker").expect(t, exitOK, "kubectl delete node locker", "More advice follows")
+		nodeWith(parked, "locker", "Unknown", time.Hour)
+		why("locker").expect(t, exitOK, "Next step", "control plane is Ready", release, "weave.works/kured-node-lock", "uncordon").expectAbsent(t, "unstale sweep")
+		nodeWith(parked, "locker", "Unknown", time.Second)
+		why("locker", "-o", "wide").expectAbsent(t, release, keep)
+		nodeWith(parked, "locker", "False", time.Hour)
+		why("locker", "-o", "wide").expect(t, exitOK, keep).expectAbsent(t, release)
+		nodeWith(parked+`, labels: {node-role.kubernetes.io/control-plane: ""}`, "locker", "Unknown", time.Hour)
+		why("locker").expect(t, exitOK, "Next step: "+keep, "majority").expectAbsent(t, release)
+		nodeWith(parked, "locker", "Unknown", time.Hour)
+		f.setReport("locker", 0)
+		why("locker").expect(t, exitOK, "Next step: "+keep, "machine is on").expectAbsent(t, release)
+
 		node("locker", "True", time.Hour)
 		scan().expectAbsent(t, "locker")
 	})
