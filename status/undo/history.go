@@ -312,7 +312,7 @@ func (h *History) create(ctx context.Context, client *kube.Client, b *batch) err
 		h.opts.Logger.Warn("removals are left out of the history, because they exceed this cluster's size limit", zap.String("target", b.target), zap.Error(err))
 		return nil
 	}
-	return explainHistoryError(err, HistoryRule())
+	return explainHistoryError(err)
 }
 
 // summarize returns a cell for kubectl's table, such as "a,b,c + 7 more".
@@ -329,9 +329,9 @@ func summarize(names []string) string {
 	return text
 }
 
-func explainHistoryError(err error, rules ...kube.Rule) error {
+func explainHistoryError(err error) error {
 	if apierrors.IsNotFound(err) {
 		return errors.New("the CRD removals.unstale.dev is missing; apply the chart's CRDs, or the output of `unstale crd`")
 	}
-	return kube.Explain(err, rules...)
+	return kube.Explain(err, HistoryRule())
 }

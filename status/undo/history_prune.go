@@ -46,7 +46,7 @@ func (h *History) runPruner(ctx context.Context, saved <-chan struct{}) {
 		case <-saved:
 		}
 		if err := h.prune(ctx); err != nil && ctx.Err() == nil {
-			h.opts.Logger.Warn("failed to prune the history; cleanup is not affected", zap.Error(explainHistoryError(err, HistoryRule())))
+			h.opts.Logger.Warn("failed to prune the history; cleanup is not affected", zap.Error(explainHistoryError(err)))
 		}
 		_ = sleep.For(ctx, pruneInterval)
 	}

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
@@ -51,7 +52,7 @@ type encodedRemoval struct {
 const removalPageSize = 50
 
 // ReadHistory returns the records since a time that selects accepts, from the Removals of the named SweepReport. It returns an
-// error only if they cannot be listed.
+// error only if they cannot be listed. A cluster without their CRD has an empty history.
 //
 // The Removals are untrusted. A damaged one is skipped. If the selected records exceed 64 MiB, the Removals that add the most
 // are skipped, so that a few forged ones cannot displace the others.
@@ -110,8 +111,8 @@ func ReadHistory(
 		}
 		return nil
 	})
-	if err != nil {
-		return nil, explainHistoryError(err)
+	if err != nil && !apierrors.IsNotFound(err) {
+		return nil, kube.Explain(err)
 	}
 
 	for _, s := range selections {
@@ -167,7 +168,7 @@ func LastRemovalTime(ctx context.Context, client *kube.Client, report string) (l
 		}
 		return nil
 	})
-	return last, explainHistoryError(err)
+	return last, err
 }
 
 // LastRecordTime returns the time of the newest record of a node with the given reason, in the history of any release, or zero
@@ -182,5 +183,5 @@ func LastRecordTime(ctx context.Context, client *kube.Client, node string, reaso
 		})
 		return nil
 	})
-	return last, explainHistoryError(err)
+	return last, err
 }

@@ -190,7 +190,9 @@ func TestUndoSinceUsage(t *testing.T) {
 	}
 	f.run("undo", "--since=1x").expect(t, exitUsage, "such as 30m, 12h or 2d")
 	f.proxy.SetFault(apiserver.On("LIST removals.unstale.dev", apiserver.StatusFault(http.StatusNotFound, metav1.StatusReasonNotFound, "")))
-	f.run("undo", "--since=1h").expect(t, exitFailed, "unstale crd")
+	f.run("undo", "--since=1h").expect(t, exitUsage, "pass its undo file").expectAbsent(t, "unstale crd")
+	f.proxy.SetFault(apiserver.On("LIST removals.unstale.dev", apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "")))
+	f.run("undo", "--since=1h").expect(t, exitFailed, "read the history")
 	f.config = writeFile(t, configHeader+"report: {name: ''}")
 	f.run("undo", "--since=1h").expect(t, exitUsage, "keep no history")
 }
