@@ -117,7 +117,8 @@ func (v *View) Plan(ctx context.Context) (reports []status.TargetReport, possibl
 		backends := scrub.TargetReport{Target: backend.TargetName}
 		unknown, total, err := v.findUnknownBackends(ctx, table, results[i].Findings)
 		backends.State, backends.Message = dataplane.StateOf(err)
-		backends.Message = cmp.Or(backends.Message, fmt.Sprintf("checked the backends of forwarded connections, of which this node has %d", total))
+		backends.Message = cmp.Or(backends.Message, fmt.Sprintf("checked the backends of forwarded connections, of which this node has %d; "+
+			"that leaves out TCP connections that are still being opened or are closing, so a client that keeps retrying can still be stuck", total))
 		results, possiblyStale = append(results, backends), unknown
 	}
 	for _, result := range slices.Concat(results, v.reservations) {

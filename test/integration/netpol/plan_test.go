@@ -83,9 +83,14 @@ func (n *node) listEntries(tables ...dataplane.Table) sets.Set[string] {
 // addConnection adds an established TCP connection. It is forwarded if the backend is not its destination.
 func (n *node) addConnection(source, destination, backend netip.Addr) {
 	n.t.Helper()
+	n.addConnectionInState("ESTABLISHED", source, destination, backend)
+}
+
+func (n *node) addConnectionInState(state string, source, destination, backend netip.Addr) {
+	n.t.Helper()
 	n.runCommand(nil, "conntrack", strings.Fields(fmt.Sprintf(
-		"-I -p tcp -s %s -d %s --sport %d --dport 80 -r %s -q %[1]s --reply-port-src 80 --reply-port-dst %[3]d --state ESTABLISHED -t 3600",
-		source, destination, n.allocatePort(), backend))...)
+		"-I -p tcp -s %s -d %s --sport %d --dport 80 -r %s -q %[1]s --reply-port-src 80 --reply-port-dst %[3]d --state %[5]s -t 3600",
+		source, destination, n.allocatePort(), backend, state))...)
 }
 
 // TestPlanMatchesEnforce verifies that a plan in Report mode marks exactly the entries that Enforce mode then removes.
@@ -223,7 +228,13 @@ func TestPlanFindsDeadBackends(t *testing.T) {
 				n.runCommand(nil, "sh", "-c", command)
 			}
 			framework.Equal(t, n.listEntries(&conntrack.Table{}), mustStay)
+
+			// The plan skips a connection that is still being opened, so its all-clear must say that.
+			n.addConnectionInState("SYN_SENT", client.ip, service, dead.ip)
 			framework.Equal(t, printedCommands(0), nil)
+			if plan := n.runPlan(0); !strings.Contains(plan, "still being opened") {
+				t.Errorf("the plan does not say what it has skipped:\n%s", plan)
+			}
 		})
 	}
 }
