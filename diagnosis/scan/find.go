@@ -26,7 +26,7 @@ func ReadNodes(ctx context.Context, tracker *liveness.Tracker) (Nodes, error) {
 		return nil, kube.Explain(err)
 	}
 	if len(nodes) == 0 {
-		return nil, errors.New("the API server returned no Nodes")
+		return nil, errors.New("the API server returned no Nodes; " + liveness.NoNodesRemedy)
 	}
 	return nodes, nil
 }

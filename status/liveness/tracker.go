@@ -27,9 +27,12 @@ const (
 	maxWatchDowntime = time.Minute
 )
 
+// NoNodesRemedy ends the errors about a cluster without Nodes.
+const NoNodesRemedy = "if the machines are still running, restart their kubelets, so that the Nodes register again"
+
 var (
 	errNotSynced = errors.New("the watch is not established")
-	errNoNodes   = errors.New("the API server lists no Node at all, so a missing Node is not evidence of a deletion")
+	errNoNodes   = errors.New("the API server lists no Node at all, so a missing Node is not evidence of a deletion; " + NoNodesRemedy)
 )
 
 // Tracker tracks Nodes and gossip members. It is safe for concurrent use.

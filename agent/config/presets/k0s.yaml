@@ -6,7 +6,9 @@ impact: >-
   ready.
 upstream: Leaks. k0s leaves it to the administrator to delete the ControlNode of a removed controller.
 manualStep: >-
-  If the controller is gone too, and not only its Node, run `kubectl delete controlnode $OBJECT` in this cluster.
+  If the controller is gone too, and not only its Node, run `kubectl delete controlnode $OBJECT` in this cluster. In
+  that case, also make $OBJECT leave etcd if it is still a member, as the k0s page "Remove or replace a controller"
+  describes.
 ---
 # Written by each controller when it starts. A controller without a kubelet never has a Node, so unstale cannot tell
 # whether it is gone, and skips it.

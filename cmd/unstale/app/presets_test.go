@@ -126,6 +126,11 @@ func TestHealthyPresetsScanClean(t *testing.T) {
 			t.Errorf("got %+v, want at least as many live items as presets", counts)
 		}
 	})
+	t.Run("until a k0s controller is removed", func(t *testing.T) {
+		runCLI(t, "why", presets.DeletedNode, kubeconfig).expect(t, exitOK).expectAbsent(t, "leave etcd")
+		server.DeleteNode(t, presets.DeletedNode)
+		runCLI(t, "why", presets.DeletedNode, "-o", "wide", kubeconfig).expect(t, exitOK, presets.DeletedNode+" leave etcd")
+	})
 }
 
 // kuredYAML returns a DaemonSet of kured. It has no lock if holder is empty.
