@@ -31,6 +31,12 @@ release "$dir/two" TAG=v0.0.1
 diff "$dir/one/bin/release/checksums.txt" "$dir/two/bin/release/checksums.txt"
 cmp "$dir/one/bin/unstale-image.tar" "$dir/two/bin/unstale-image.tar"
 
+# A Go from a package manager has no LICENSE file.
+mkdir "$dir/goroot"
+ln -s "$(go env GOROOT)"/* "$dir/goroot"
+rm -f "$dir/goroot/LICENSE"
+GOROOT=$dir/goroot deploy/licenses.sh | cmp - "$dir/one/bin/LICENSES"
+
 cd "$dir/one/bin"
 # The chart and the manifests are outside the release directory.
 (cd release && grep -v -e ' [a-z]*\.yaml$' -e '\.tgz$' checksums.txt | sha256sum --check --quiet)
