@@ -12,7 +12,7 @@ trap 'rm -rf "$dir"' EXIT
 trap 'exit 1' INT TERM
 
 git clone -q --no-tags --config core.abbrev=7 . "$dir/one"
-git clone -q --no-tags --config core.abbrev=9 . "$dir/two"
+git clone -q --no-tags --config core.abbrev=9 --config core.autocrlf=true . "$dir/two"
 # The version of an untagged commit must not depend on how Git abbreviates it.
 for clone in "$dir/one" "$dir/two"; do
 	make -C "$clone" --no-print-directory --dry-run build >"$clone.commands"
