@@ -215,7 +215,7 @@ lint: ## Run golangci-lint and actionlint, and verify the chart's line lengths, 
 generate: ## Regenerate the CRDs, the chart's files, the manifests and the reference documentation
 	@test/tools/preflight.sh go
 	@$(CONTROLLER_GEN) object
-	@$(CONTROLLER_GEN) crd output:dir=$(CRDS) && cd $(CRDS) && for file in unstale.dev_*; do mv $$file $${file#*_}; done
+	@$(CONTROLLER_GEN) crd output:dir=$(CRDS) && cd ./$(CRDS) && for file in unstale.dev_*; do mv $$file $${file#*_}; done
 	@go run ./deploy/generate "$$(test/tools/tool.sh helm)"
 
 screenshots: build controlplane ## Regenerate docs/images from the demo (requires Chromium)

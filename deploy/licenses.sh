@@ -1,6 +1,7 @@
 #!/bin/sh
 # Prints the licenses of Go and of every module that is linked into the binary on any operating system.
 set -eu
+unset CDPATH
 cd "$(dirname "$0")/.."
 # Package managers move LICENSE out of GOROOT. The golang.org/x modules have the same file.
 go_license_dir=$(go list -f '{{.Module.Dir}}' golang.org/x/sys/cpu)

@@ -5,6 +5,7 @@
 #
 # The cluster runs in its own PID, mount and network namespaces, which are destroyed when this script exits or is killed.
 set -eu
+unset CDPATH
 cd "$(dirname "$0")/../.."
 image=$(realpath "$1")
 chart=$(realpath "$2")

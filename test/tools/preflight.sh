@@ -5,6 +5,7 @@
 #
 # As root on Debian or Ubuntu it installs the missing packages. Otherwise it prints a command that provides them.
 set -eu
+unset CDPATH
 cd "$(dirname "$0")/../.."
 missing=   # Debian package names
 failed=

@@ -4,6 +4,7 @@
 #
 #   tagged.sh TAG [go test flags]
 set -eu
+unset CDPATH
 cd "$(dirname "$0")/../.."
 tag=${1:?usage: tagged.sh TAG [go test flags]}
 shift

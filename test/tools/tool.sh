@@ -3,6 +3,7 @@
 #
 #   tool.sh actionlint|controllergen|envtest|helm|lint
 set -eu
+unset CDPATH
 cache=$("$(dirname "$0")/cache.sh")
 cd "$(dirname "$0")/${1:?usage: tool.sh actionlint|controllergen|envtest|helm|lint}"
 unset GOOS GOARCH # build for the host

@@ -4,6 +4,7 @@
 # The prefix contains two stub DLLs, and an overlay.json to pass to "go build -overlay". The overlay patches the standard
 # library to avoid a UDP socket option and a file deletion API that Wine 8 lacks.
 set -eu
+unset CDPATH
 cache=$("$(dirname "$0")/../../tools/cache.sh")
 cd "$(dirname "$0")/dll"
 prefix=$cache/wine-$(go env GOVERSION)-$(cat ./*.c ../build.sh | cksum | cut -d' ' -f1)

@@ -13,6 +13,7 @@
 #   K8S=v1.30 build.sh    any prebuilt patch release of this minor version; never builds from source
 #   build.sh --path       prints the path without installing anything
 set -eu
+unset CDPATH
 cache=$("$(dirname "$0")/../cache.sh")
 assets=${KUBEBUILDER_ASSETS:+$(cd "$KUBEBUILDER_ASSETS" 2>/dev/null && pwd || echo "$KUBEBUILDER_ASSETS")}
 cd "$(dirname "$0")"

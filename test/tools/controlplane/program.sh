@@ -7,6 +7,7 @@
 #   program.sh --path NAME       prints the path without building anything
 #   K8S=v1.36.1 program.sh NAME  builds another version
 set -eu
+unset CDPATH
 path_only=
 if [ "${1-}" = --path ]; then
 	path_only=1

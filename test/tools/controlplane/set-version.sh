@@ -3,6 +3,7 @@
 #
 #   set-version.sh v1.37.2
 set -eu
+unset CDPATH
 version=${1:?usage: set-version.sh vX.Y.Z}
 case "$version" in
 v1.*.*) ;;

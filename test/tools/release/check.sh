@@ -2,6 +2,7 @@
 # Builds a release for another GitHub owner in two separate clones, and verifies that the artifacts are identical and
 # refer to each other. Then installs the plugin with Krew and with "go install".
 set -eu
+unset CDPATH
 cd "$(dirname "$0")/../../.."
 root=$PWD
 build_flags=$(go env GOFLAGS)
@@ -27,7 +28,7 @@ release() {
 release "$dir/one"
 # The second commit was a release candidate first. Like the workflow, name the tag to release.
 git -C "$dir/two" -c user.name=test -c user.email=test@example.com tag --no-sign --message=candidate v0.0.1-rc.1
-release "$dir/two" TAG=v0.0.1
+release "$dir/two" TAG=v0.0.1 CDPATH="$dir/one" # no script may follow that path
 diff "$dir/one/bin/release/checksums.txt" "$dir/two/bin/release/checksums.txt"
 cmp "$dir/one/bin/unstale-image.tar" "$dir/two/bin/unstale-image.tar"
 

@@ -2,6 +2,7 @@
 # Builds the Linux image from the Dockerfile for amd64 and arm64, and runs the one for the host. Requires root and
 # buildah, but no container engine or image registry: the builder image is assembled from the host's Go toolchain.
 set -eu
+unset CDPATH
 cd "$(dirname "$0")/../../.."
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

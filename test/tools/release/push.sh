@@ -2,6 +2,7 @@
 # Pushes the image to a real registry with the command of the installation guide, and runs it from there with containerd.
 # Before that, it verifies that each common mistake gets its own error, and gets it before the image is built. Requires root.
 set -eu
+unset CDPATH
 cd "$(dirname "$0")/../../.."
 helm=$(test/tools/tool.sh helm)
 dir=$(mktemp -d)

@@ -5,6 +5,7 @@
 #
 #   image.sh amd64|arm64 SUITE
 set -euo pipefail
+unset CDPATH
 arch=${1:?usage: image.sh ARCH SUITE} suite=${2:?usage: image.sh ARCH SUITE}
 image=$("$(dirname "$0")/../cache.sh")/vm-$arch-$suite-$(cksum <"$0" | cut -d' ' -f1)
 PATH=$PATH:/usr/sbin:/sbin # for depmod

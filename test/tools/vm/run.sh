@@ -4,6 +4,7 @@
 #
 #   run.sh [-test.run=NAME]
 set -euo pipefail
+unset CDPATH
 cd "$(dirname "$0")/../../.."
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
