@@ -129,8 +129,11 @@ func writeArchive(w io.Writer, name string, index v1.ImageIndex) error {
 	files := os.DirFS(dir)
 	tw := tar.NewWriter(w)
 	err = fs.WalkDir(files, ".", func(file string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() {
+		if err != nil || file == "." {
 			return err
+		}
+		if entry.IsDir() { // skopeo gives an unlisted directory to root, which fails for any other user
+			return tw.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: file + "/", Mode: 0o755, Format: tar.FormatUSTAR})
 		}
 		data, err := fs.ReadFile(files, file)
 		if err != nil {

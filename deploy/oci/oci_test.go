@@ -7,6 +7,7 @@ import (
 	"io"
 	"maps"
 	"os"
+	"path"
 	"reflect"
 	"testing"
 	"testing/fstest"
@@ -47,8 +48,8 @@ func writeExample(t *testing.T) (archive []byte, digest string) {
 	return buf.Bytes(), digest
 }
 
-// readTar returns the files in a tar archive. It fails the test unless each is a regular file without an owner or a
-// modification time.
+// readTar returns the files in a tar archive. It fails the test unless each is a regular file or a directory, has
+// no owner or modification time, and follows the entry of its own directory.
 func readTar(t *testing.T, r io.Reader) fstest.MapFS {
 	t.Helper()
 	files := fstest.MapFS{}
@@ -60,12 +61,16 @@ func readTar(t *testing.T, r io.Reader) fstest.MapFS {
 		}
 		mustSucceed(t, err)
 		hasOwner := header.Uid != 0 || header.Gid != 0 || header.Uname != ""
-		if hasOwner || header.ModTime.Unix() != 0 || header.Typeflag != tar.TypeReg {
-			t.Errorf("got header %+v, want a regular file without an owner or time", header)
+		if hasOwner || header.ModTime.Unix() != 0 || (header.Typeflag != tar.TypeReg && header.Typeflag != tar.TypeDir) {
+			t.Errorf("got header %+v, want a regular file or a directory without an owner or time", header)
+		}
+		name := path.Clean(header.Name)
+		if dir := path.Dir(name); dir != "." && files[dir] == nil {
+			t.Errorf("the archive has no entry for the directory of %s", name)
 		}
 		data, err := io.ReadAll(tr)
 		mustSucceed(t, err)
-		files[header.Name] = &fstest.MapFile{Data: data, Mode: header.FileInfo().Mode()}
+		files[name] = &fstest.MapFile{Data: data, Mode: header.FileInfo().Mode()}
 	}
 }
 
