@@ -46,7 +46,7 @@ krews:
 release:
   github: {owner: "{{ dir .Env.REPOSITORY }}", name: "{{ base .Env.REPOSITORY }}"}
   prerelease: auto
-  replace_existing_artifacts: true # so that the job can be repeated if pushing the image fails
+  replace_existing_artifacts: true # so that the job can be repeated after a failure
   extra_files:
   - *chart
   - *manifests

@@ -21,25 +21,30 @@ jobs:
     - uses: sigstore/cosign-installer@7e8b541eb2e61bf99390e1afd4be13a184e9ebc5 # v3.10.1
     - uses: docker/login-action@4907a6ddec9925e35a0a9e82d7399ccc52663121 # v4.1.0
       with: {registry: ghcr.io, username: "${{ github.actor }}", password: "${{ github.token }}"}
-    - run: |
-        make release PUBLISH=1 REPOSITORY="$GITHUB_REPOSITORY" TAG="$GITHUB_REF_NAME"
+    - name: Build everything before anything is published
+      run: |
+        make release REPOSITORY="$GITHUB_REPOSITORY" TAG="$GITHUB_REF_NAME"
         echo "REGISTRY=$(cat bin/registry)" >>"$GITHUB_ENV"
-      env: {GITHUB_TOKEN: "${{ github.token }}"}
     - name: Publish and sign the image and the chart
       run: |
-        skopeo copy --all --digestfile bin/digest oci-archive:bin/unstale-image.tar "docker://$REGISTRY/unstale:$GITHUB_REF_NAME"
-        cosign sign --yes "$REGISTRY/unstale@$(cat bin/digest)"
-        echo "digest=$(cat bin/digest)" >>"$GITHUB_OUTPUT"
+        make push IMAGE="$REGISTRY/unstale:$GITHUB_REF_NAME" REPOSITORY="$GITHUB_REPOSITORY" TAG="$GITHUB_REF_NAME"
+        image=$(tar -xOf bin/unstale-image.tar index.json | grep -o 'sha256:[0-9a-f]*')
+        cosign sign --yes "$REGISTRY/unstale@$image"
+        echo "digest=$image" >>"$GITHUB_OUTPUT"
         helm push "bin/unstale-${GITHUB_REF_NAME#v}.tgz" "oci://$REGISTRY/charts" 2>&1 | tee bin/push.log
         chart=$(grep '^Digest: ' bin/push.log | cut -d ' ' -f 2)
         cosign sign --yes "$REGISTRY/charts/unstale@$chart"
       shell: bash # sets pipefail
       id: image
     - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
-      with: {subject-checksums: bin/release/checksums.txt}
-    - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
       with:
         subject-name: ${{ env.REGISTRY }}/unstale
         subject-digest: ${{ steps.image.outputs.digest }}
         push-to-registry: true
         create-storage-record: false # it would need the permission artifact-metadata
+    # The build is reproducible, so the release gets the same chart and binaries as the registry.
+    - name: Publish the GitHub release, which names the image and the chart
+      run: make release PUBLISH=1 REPOSITORY="$GITHUB_REPOSITORY" TAG="$GITHUB_REF_NAME"
+      env: {GITHUB_TOKEN: "${{ github.token }}"}
+    - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
+      with: {subject-checksums: bin/release/checksums.txt}
