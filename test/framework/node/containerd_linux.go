@@ -51,7 +51,7 @@ const (
 // NewContainerd starts containerd with a dual-stack pod network, and stops it when the test ends.
 func NewContainerd(t testing.TB, opts Options) *Containerd {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "node") // t.TempDir can exceed the length limit of a socket path
+	dir, err := os.MkdirTemp("/tmp", "node") // t.TempDir and TMPDIR can exceed the length limit of a socket path
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -124,7 +124,9 @@ func (c *Containerd) ImportImage(archive string) error {
 // images and containers of Kubernetes.
 func (c *Containerd) Ctr(args ...string) *exec.Cmd {
 	globalFlags := []string{"--address", c.Socket, "--namespace", "k8s.io"}
-	return exec.Command("ctr", append(globalFlags, args...)...)
+	cmd := exec.Command("ctr", append(globalFlags, args...)...)
+	cmd.Env = append(os.Environ(), "CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=true") // callers would take them for output
+	return cmd
 }
 
 // renderConfig returns the contents of config.toml. restrict_oom_score_adj lets pods start without CAP_SYS_RESOURCE, and
@@ -151,10 +153,16 @@ conf_dir = "%[4]s"
 
 // startScript runs containerd with a private /run, /var/lib and /var/log, so that nodes on the same machine do not see
 // each other's runtime, kubelet and CNI state. $0 is the node's directory.
+//
+// On Ubuntu, that hides the file that /etc/resolv.conf links to, without which no pod starts. An empty one takes its place.
 const startScript = `mount -t proc proc /proc &&
 for dir in run var/lib var/log; do
 	mkdir -p "$0/host/$dir" && mount --bind "$0/host/$dir" "/$dir" || exit
 done
+resolv=$(readlink -m /etc/resolv.conf)
+case $resolv in /run/* | /var/lib/*)
+	mkdir -p "${resolv%/*}" && touch "$resolv" || exit
+esac
 exec containerd --config "$0/config.toml"`
 
 // start runs containerd in new PID and mount namespaces. Unless HostNetwork is set, containerd also gets a new network

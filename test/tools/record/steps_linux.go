@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -64,11 +63,8 @@ func deletePod(name string, gracePeriodSeconds int64) step {
 // killSandbox sends SIGKILL to the sandbox process of a pod.
 func killSandbox(name string) step {
 	const filter = `labels."io.kubernetes.pod.name"==%s,labels."io.kubernetes.pod.namespace"==%s,labels."io.cri-containerd.kind"==sandbox`
-	return func(ctx context.Context, r *recorder) error {
-		runCtr := func(args ...string) ([]byte, error) {
-			args = append([]string{"--address", r.containerd.Socket, "--namespace", "k8s.io"}, args...)
-			return exec.CommandContext(ctx, "ctr", args...).CombinedOutput()
-		}
+	return func(_ context.Context, r *recorder) error {
+		runCtr := func(args ...string) ([]byte, error) { return r.containerd.Ctr(args...).CombinedOutput() }
 
 		out, err := runCtr("containers", "list", "--quiet", fmt.Sprintf(filter, name, r.namespace))
 		if err != nil {

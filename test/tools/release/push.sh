@@ -72,6 +72,7 @@ echo "ok      $printed"
 
 printf 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]\n' >"$dir/containerd.toml"
 export CONTAINERD_ADDRESS="$dir/containerd.sock" CONTAINERD_NAMESPACE=unstale-push CONTAINERD_SNAPSHOTTER=native
+export CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=true # they would end up in the output that is compared
 containerd --config "$dir/containerd.toml" --root "$dir/root" --state "$dir/state" --address "$CONTAINERD_ADDRESS" >"$dir/containerd.log" 2>&1 &
 servers="$servers $!"
 wait_for 'successfully booted' "$dir/containerd.log"
