@@ -355,7 +355,8 @@ func TestUndecodableManagedFields(t *testing.T) {
 // TestUnansweredWatchIsAFailure loses each connection, which client-go reports as a watch that has started.
 func TestUnansweredWatchIsAFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		api := &rest.Config{Host: "http://api", Dial: func(context.Context, string, string) (net.Conn, error) { return nil, io.EOF }}
+		// HTTP_PROXY does not apply to a loopback address.
+		api := &rest.Config{Host: "http://127.0.0.1", Dial: func(context.Context, string, string) (net.Conn, error) { return nil, io.EOF }}
 		client, err := newPodClient(api, nil, "test", "node-1", &config.Kernel{})
 		if err != nil {
 			t.Fatal(err)

@@ -3,6 +3,7 @@ package cri
 import (
 	"context"
 	"net"
+	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -104,6 +105,17 @@ func (f *fakeCRI) expectStatusRequests(t *testing.T, want ...string) {
 	f.requested = nil
 }
 
+// newSocketPath ignores TMPDIR, because the path of a socket is limited to 107 bytes.
+func newSocketPath(t *testing.T) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("/tmp", "cri")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return filepath.Join(dir, "cri.sock")
+}
+
 // serve listens on socket until stop is called or the test ends.
 func (f *fakeCRI) serve(t *testing.T, socket string) (stop func()) {
 	t.Helper()
@@ -127,7 +139,7 @@ func (f *fakeCRI) serve(t *testing.T, socket string) (stop func()) {
 func newFakeCRI(t *testing.T) (*fakeCRI, *Client) {
 	t.Helper()
 	f := &fakeCRI{sandboxes: map[string]*cri.PodSandboxStatus{}}
-	socket := filepath.Join(t.TempDir(), "cri.sock")
+	socket := newSocketPath(t)
 	f.serve(t, socket)
 	return f, newTestClient(t, "unix://"+socket)
 }
@@ -330,7 +342,7 @@ func TestCRIErrors(t *testing.T) {
 	})
 
 	t.Run("missing socket", func(t *testing.T) {
-		socket := filepath.Join(t.TempDir(), "missing.sock")
+		socket := newSocketPath(t)
 		expectQueryError(t, newTestClient(t, socket), "cannot connect to socket", "mounted into the agent's container")
 	})
 
@@ -350,7 +362,7 @@ func TestCRIErrors(t *testing.T) {
 func TestCRIReconnects(t *testing.T) {
 	f := &fakeCRI{sandboxes: map[string]*cri.PodSandboxStatus{}}
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
-	socket := filepath.Join(t.TempDir(), "cri.sock")
+	socket := newSocketPath(t)
 	stop := f.serve(t, socket)
 	c := newTestClient(t, socket)
 	expectSandboxes(t, c, sandboxSummary{uid: "A", ips: []string{"10.0.0.1"}})

@@ -25,6 +25,7 @@ import (
 
 	"k8s.io/client-go/rest"
 
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -36,6 +37,7 @@ func main() {
 	binary := flag.String("unstale", "bin/unstale", "`path` of the unstale binary")
 	screenshot := flag.String("screenshot", "", "save an agent's status page as this PNG `file` (requires Chromium)")
 	flag.Parse()
+	framework.IgnoreUserCluster()
 	rest.SetDefaultWarningHandler(rest.NoWarnings{}) // the playground has a real operator's unqualified finalizer
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

@@ -45,6 +45,7 @@ CGO_ENABLED=0 go build -o "$dir/bin/unstale" ./cmd/unstale
 CGO_ENABLED=0 go test -c -tags=e2e -o "$dir/bin/e2e" ./test/e2e
 
 export UNSTALE_CONTROLPLANE UNSTALE_IMAGE="$dir/image.tar" UNSTALE_CHART="$dir/unstale.tgz" TMPDIR="$dir" PATH="$dir/bin:$PATH"
+unset HTTP_PROXY HTTPS_PROXY http_proxy https_proxy # the cluster's network cannot reach a proxy
 # Run in the background, so that the shell handles signals immediately. setpriv kills the tests if this script dies.
 setpriv --pdeathsig KILL flock --no-fork "$dir" \
 	unshare --net --mount-proc --pid --fork --kill-child "$dir/bin/e2e" -test.v -test.timeout=45m "$@" 9>&- &

@@ -239,6 +239,7 @@ var shared struct {
 // Linux and leaked on other platforms.
 func Run(m *testing.M) int {
 	framework.ExtendDeadlines()
+	framework.IgnoreUserCluster()
 	shared.Lock()
 	shared.inRun = true
 	shared.Unlock()

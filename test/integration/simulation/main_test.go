@@ -31,6 +31,8 @@ func TestMain(m *testing.M) {
 		os.Exit(app.Main(app.BuildInfo{}))
 	}
 
+	framework.IgnoreUserCluster()
+
 	// A default handler rate-limits errors with a global timestamp, and would sleep for decades on the fake clock.
 	utilruntime.ErrorHandlers = nil
 	klog.SetLogger(logr.Discard())

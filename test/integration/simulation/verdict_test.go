@@ -504,7 +504,7 @@ func runStatus(t *testing.T, report *v1alpha1.SweepReport) (output string, exitC
 
 	cmd := exec.Command(os.Args[0], "status", report.Name, "--exit-code", "--server", server.URL)
 	cmd.Args[0] = "unstale"
-	cmd.Env = append(os.Environ(), cliEnv+"=true", "KUBECONFIG="+os.DevNull, "COLUMNS=1000")
+	cmd.Env = append(os.Environ(), cliEnv+"=true", "COLUMNS=1000")
 	text, _ := cmd.CombinedOutput()
 	return string(text), cmd.ProcessState.ExitCode()
 }
