@@ -64,7 +64,7 @@ help: ## List the targets
 
 build: ## Build bin/unstale
 	@test/tools/preflight.sh go
-	@echo "Building bin/unstale. The first build takes about 2 minutes." >&2
+	@echo "Building bin/unstale.$(if $(wildcard bin/unstale),, The first build takes about 2 minutes.)" >&2
 	@$(BUILD) -o bin/unstale ./cmd/unstale
 
 licenses: ## Collect the licenses of all dependencies (bin/LICENSES)
@@ -111,19 +111,18 @@ demo: build controlplane ## Run five agents against a local API server (ARGS=--k
 	@$(CONTROLPLANE) go run ./test/demo $(ARGS)
 
 # "go list -export" compiles the tests without running them, so that no test competes with the compiler. go test starts
-# packages, and prints their results, in the order of its arguments. Many tests wait for a server or a grace period, so four
-# packages must run at once to keep two cores busy.
-test: controlplane ## Run the tests that need only Go, git and make (ARGS is passed to go test)
-	@echo "Compiling the tests." >&2
+# packages in the order of its arguments. Many tests wait for a server or a grace period, so four packages must run at once to
+# keep two cores busy. gotestsum would take TEST_DIRECTORY for another package.
+test: ## Run the tests that need only Linux, Go, git and make (ARGS is passed to go test)
+	@test/tools/preflight.sh linux go
+	@test/tools/controlplane/build.sh >/dev/null
+	@test/tools/tool.sh gotestsum >/dev/null
+	@echo "Compiling the tests. Compiling and running them takes 6 to 9 minutes on 2 cores." >&2
 	@go list -export -test ./... >/dev/null
-	@echo "Running the tests. This takes about 5 minutes on 2 cores, and the results appear near the end." >&2
-	@$(TEST_ENV) go test -p 4 $(TEST_FLAGS) $(LONGEST_PACKAGES) ./...; status=$$?; \
-	[ $$status = 0 ] && result=Passed || result=FAILED; \
-	echo; \
-	echo "$$result: unit tests, simulations, and tests against a real API server."; \
-	echo "Not run: the race detector, kernel tables, the chart, alerts and the browser (make test-all);"; \
-	echo "         real kubelets, older Kubernetes versions, Windows and release builds (see make help)."; \
-	exit $$status
+	@echo "Running the unit tests, the simulations, and the tests against a real API server. For the other tests, see make help." >&2
+	@echo "Each package appears when it finishes, and the slowest take a few minutes." >&2
+	@$(TEST_ENV) TEST_DIRECTORY= "$$(test/tools/tool.sh gotestsum)" --format=$(if $(filter -v,$(ARGS)),standard-verbose,pkgname) \
+		--format-hide-empty-pkg --hide-summary=skipped -- -p 4 $(TEST_FLAGS) $(LONGEST_PACKAGES) ./...
 
 test-all: test test-race test-kernel test-chart test-alerts test-browser ## Run "make test" and the next five targets (requires root; installs packages)
 

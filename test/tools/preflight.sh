@@ -1,7 +1,7 @@
 #!/bin/sh
 # Checks the prerequisites of a build or test run before it starts:
 #
-#   preflight.sh [go] [cc] [make] [promtool] [chromium] [ipset] [conntrack] [iptables] [containerd] [ip] [jq] [root] [wine] [buildah] [registry] [bpftool] [qemu]
+#   preflight.sh [linux] [go] [cc] [make] [promtool] [chromium] [ipset] [conntrack] [iptables] [containerd] [ip] [jq] [root] [wine] [buildah] [registry] [bpftool] [qemu]
 #
 # As root on Debian or Ubuntu it installs the missing packages. Otherwise it prints a command that provides them.
 set -eu
@@ -11,6 +11,14 @@ missing=   # Debian package names
 failed=
 
 want=$(awk '$1 == "go" { split($2, v, "."); print v[1] "." v[2]; exit }' go.mod)
+
+need_linux() {
+	if [ "$(uname)" != Linux ]; then
+		echo "The tests require Linux, but this system is $(uname). Run them in a virtual machine or a container, for example:" >&2
+		echo "  docker run --rm -it -v \"\$PWD\":/src -w /src golang:$want make test" >&2
+		failed=1
+	fi
+}
 
 need_go() {
 	if ! command -v go >/dev/null; then

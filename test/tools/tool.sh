@@ -1,11 +1,11 @@
 #!/bin/sh
 # Builds the tool pinned in test/tools/NAME/go.mod, caches it outside the checkout, and prints its path.
 #
-#   tool.sh actionlint|controllergen|envtest|helm|lint
+#   tool.sh actionlint|controllergen|envtest|gotestsum|helm|lint
 set -eu
 unset CDPATH
 cache=$("$(dirname "$0")/cache.sh")
-cd "$(dirname "$0")/${1:?usage: tool.sh actionlint|controllergen|envtest|helm|lint}"
+cd "$(dirname "$0")/${1:?usage: tool.sh actionlint|controllergen|envtest|gotestsum|helm|lint}"
 unset GOOS GOARCH # build for the host
 package=$(awk '$1 == "tool" { print $2; exit }' go.mod)
 name=${package##*/}
