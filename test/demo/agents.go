@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -25,11 +26,14 @@ type fleet struct {
 	binary, kubeconfig string
 	dir                string                   // holds the agents' configuration files and logs
 	running            map[string]*agentProcess // by node name
+	// abort is called, from another goroutine, if an agent exits although it was not stopped.
+	abort func(error)
 }
 
 type agentProcess struct {
-	cmd    *exec.Cmd
-	exited chan struct{}
+	cmd      *exec.Cmd
+	exited   chan struct{}
+	stopping atomic.Bool
 }
 
 // start writes config to a file and starts the agent of a node with it. It does not wait for the agent to become ready.
@@ -54,6 +58,9 @@ func (f *fleet) start(node, role, config string) error {
 	go func() {
 		defer close(p.exited)
 		_ = cmd.Wait() // stop reads the exit code from cmd.ProcessState
+		if !p.stopping.Load() {
+			f.abort(f.withLogs(fmt.Errorf("the agent on %s stopped unexpectedly (%s)", node, cmd.ProcessState), node))
+		}
 	}()
 	f.running[node] = p
 	return nil
@@ -62,6 +69,7 @@ func (f *fleet) start(node, role, config string) error {
 // stop sends a signal to the agent of a node, waits for it to exit, and returns its exit code.
 func (f *fleet) stop(node string, signal syscall.Signal) (int, error) {
 	p := f.running[node]
+	p.stopping.Store(true)
 	if err := p.cmd.Process.Signal(signal); err != nil {
 		return 0, fmt.Errorf("signal the agent on %s: %w", node, err)
 	}
@@ -77,6 +85,7 @@ func (f *fleet) stop(node string, signal syscall.Signal) (int, error) {
 // killAll kills the running agents and waits for them to exit.
 func (f *fleet) killAll() {
 	for _, p := range f.running {
+		p.stopping.Store(true)
 		_ = p.cmd.Process.Kill() // fails only if the agent has already exited
 		<-p.exited
 	}
@@ -118,9 +127,9 @@ func (f *fleet) findRemover(node string) (string, error) {
 	return "", fmt.Errorf("no agent logged the removal of %s with an undo record", node)
 }
 
-// withLogs appends the last log lines of each running agent to err. It skips logs that cannot be read.
-func (f *fleet) withLogs(err error) error {
-	for _, node := range f.nodes() {
+// withLogs appends the last log lines of the nodes' agents to err. It skips logs that cannot be read.
+func (f *fleet) withLogs(err error, nodes ...string) error {
+	for _, node := range nodes {
 		lines, readErr := f.readLog(node)
 		if readErr != nil {
 			continue

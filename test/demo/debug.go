@@ -17,7 +17,9 @@ import (
 )
 
 // debugURL returns the URL of a path on the debug endpoint of kernelNode's agent.
-func debugURL(path string) string { return "http://" + agentIP(kernelNode) + ":9810" + path }
+func debugURL(path string) string {
+	return fmt.Sprintf("http://127.0.0.1:%d%s", debugPort(kernelNode), path)
+}
 
 // dial opens a TCP connection from the network of the agents.
 func (n *network) dial(address string) (conn net.Conn, err error) {

@@ -104,12 +104,22 @@ func run(ctx context.Context, binary, screenshot string, keep bool) (err error) 
 		return err
 	}
 	defer os.RemoveAll(dir)
+
+	// An agent that exits interrupts the current step, and its error replaces that of the step.
+	signalCtx := ctx
+	ctx, abort := context.WithCancelCause(signalCtx)
+	defer func() {
+		if ctx.Err() != nil && signalCtx.Err() == nil {
+			err = context.Cause(ctx)
+		}
+		abort(nil)
+	}()
 	d := &demo{
 		dir:     dir,
 		cluster: &cluster{server: server, client: server.Dynamic()},
 		network: newNetwork(server.Config().Host),
 		cli:     &cli{binary: binary, kubeconfig: server.Kubeconfig, dir: dir},
-		agents:  &fleet{binary: binary, kubeconfig: server.Kubeconfig, dir: dir, running: map[string]*agentProcess{}},
+		agents:  &fleet{binary: binary, kubeconfig: server.Kubeconfig, dir: dir, running: map[string]*agentProcess{}, abort: abort},
 	}
 	defer d.network.close()
 	defer d.agents.killAll()
@@ -119,7 +129,7 @@ func run(ctx context.Context, binary, screenshot string, keep bool) (err error) 
 		err = d.saveScreenshot(ctx, screenshot)
 	}
 	if err != nil {
-		return d.agents.withLogs(err)
+		return d.agents.withLogs(err, d.agents.nodes()...)
 	}
 	d.agents.killAll()
 	fmt.Printf("\nAll checks passed in %.0fs. %s", time.Since(start).Seconds(), summary)

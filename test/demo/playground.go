@@ -94,7 +94,7 @@ func (d *demo) runPlayground(ctx context.Context) error {
 		return err
 	}
 	if err := d.startPlaygroundAgent(ctx, live[0]); err != nil {
-		return d.agents.withLogs(err)
+		return d.agents.withLogs(err, live[0])
 	}
 
 	fmt.Printf(playgroundHelp, d.cli.kubeconfig, d.cli.binary, debugAddress)

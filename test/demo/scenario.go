@@ -64,8 +64,8 @@ entries:
 // lowest that have an effect. The pruner lists the Nodes every sweepInterval, but at most every 15 seconds.
 const agentConfig = commonConfig + `enforce: ["*", nodeRecovery]
 sweepInterval: 5s
-gossip: {bindAddress: %[3]s, keyFile: %[4]q, peers: ["127.0.0.14:7947", "127.0.0.15:7947"]}
-http: {debugAddress: "%[3]s:9810", metricsAddress: ""}
+gossip: {bindAddress: 127.0.0.1, port: %d, keyFile: %q, peers: ["127.0.0.1:%d", "127.0.0.1:%d"]}
+http: {debugAddress: "127.0.0.1:%d", metricsAddress: ""}
 nodeRecovery:
   taint: {after: 1m}
   prune: {after: 61s, minReadyEtcdMembers: 0}
@@ -74,10 +74,12 @@ nodeRecovery:
     match: {providerID: spec.providerID}
 `
 
-// agentIP returns the loopback address of a node's agent, starting with 127.0.0.11.
-func agentIP(node string) string {
-	return fmt.Sprint("127.0.0.", 11+slices.Index(slices.Concat(liveNodes, newNodes), node))
-}
+// Each agent has its own ports, because macOS has only one loopback address. They are below the range that Linux and macOS use for
+// outgoing connections.
+func gossipPort(node string) int { return 17947 + agentIndex(node) }
+func debugPort(node string) int  { return 19810 + agentIndex(node) }
+
+func agentIndex(node string) int { return slices.Index(slices.Concat(liveNodes, newNodes), node) }
 
 func (d *demo) keyFile() string { return filepath.Join(d.dir, "gossip.key") }
 
@@ -95,7 +97,8 @@ func (d *demo) startAgentsOn(ctx context.Context, nodes []string) error {
 		if node == prunerNode {
 			role = "pruner"
 		}
-		config := fmt.Sprintf(agentConfig, gracePeriod, presets, agentIP(node), d.keyFile()) + kernelConfig
+		config := fmt.Sprintf(agentConfig, gracePeriod, presets,
+			gossipPort(node), d.keyFile(), gossipPort("node-4"), gossipPort(prunerNode), debugPort(node)) + kernelConfig
 		if err := d.network.do(func() error { return d.agents.start(node, role, config) }); err != nil {
 			return err
 		}
