@@ -169,10 +169,13 @@ func summarize(targets []status.TargetReport, hasGuesses bool) string {
 // writeMessages writes the errors and other messages of the targets. Unless wide is set, it only counts the targets that
 // are not installed, if there are several.
 func writeMessages(out *Buffer, targets []status.TargetReport, wide bool) {
-	notInstalled := 0
+	notInstalled, cause := 0, "the cluster does not have their resources"
 	for _, target := range targets {
 		if target.State == status.NotInstalled {
 			notInstalled++
+			if target.Kind != status.KindEntries && target.Kind != status.KindObjects {
+				cause = "this node does not have their kernel tables"
+			}
 		}
 	}
 	onlyCount := notInstalled > 1 && !wide
@@ -196,7 +199,7 @@ func writeMessages(out *Buffer, targets []status.TargetReport, wide bool) {
 		out.fill(target.Target+": ", message, out.Width)
 	}
 	if onlyCount {
-		out.Printf("%d of %d targets are not installed.\n", notInstalled, len(targets))
+		out.fill("", fmt.Sprintf("%d of %d targets do not apply, because %s.", notInstalled, len(targets), cause), out.Width)
 	}
 }
 
