@@ -80,7 +80,8 @@ func valuesSchema() schema {
 	}}
 	values := strictObject(schema{
 		"fullnameOverride": str,
-		"global":           object, // set by Helm if this is a subchart
+		"global":           object,  // set by Helm if this is a subchart
+		"enabled":          boolean, // the usual condition of a subchart
 		"config":           configSchema(),
 		"kind":             enumSchema("DaemonSet", "Deployment"),
 		"pruner": strictObject(schema{

@@ -177,6 +177,22 @@ func TestValidationInCI(t *testing.T) {
 	}
 }
 
+func TestChartAsDependency(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.CopyFS(filepath.Join(dir, "charts/unstale"), os.DirFS(chartDir(t))); err != nil {
+		t.Fatal(err)
+	}
+	writeFile(t, filepath.Join(dir, "Chart.yaml"),
+		`{apiVersion: v2, name: platform, version: 1.0.0, dependencies: [{name: unstale, version: ">=0.0.0-0", condition: unstale.enabled}]}`)
+	for _, enabled := range []string{"true", "false"} {
+		out, err := output(Helm(t), "template", "platform", dir, "--kube-version", "1.37.0", "--set", "unstale.enabled="+enabled)
+		if err != nil {
+			t.Fatal(err)
+		}
+		framework.Equal(t, strings.Contains(out, "kind: DaemonSet"), enabled == "true")
+	}
+}
+
 // TestChartVersionKeepsPods verifies that a new version of the chart replaces no pod while the image stays the same.
 func TestChartVersionKeepsPods(t *testing.T) {
 	dir := t.TempDir()

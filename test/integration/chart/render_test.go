@@ -503,6 +503,11 @@ func TestInvalidValues(t *testing.T) {
 			wantErr: "imagine",
 		},
 		{
+			name:    "disabled without a parent chart",
+			values:  "enabled: false",
+			wantErr: "config.paused",
+		},
+		{
 			name:    "PodMonitor with metrics on loopback",
 			values:  "{podMonitor: {enabled: true}, config: {http: {metricsAddress: \"127.0.0.1:9811\"}}}",
 			wantErr: "metricsAddress",

@@ -5,6 +5,11 @@ schema and validate-job.yaml check the rest.
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- $config := $settings.config }}
 
+{{- /* Helm does not render a subchart whose condition is false, so this value would stop nothing. */}}
+{{- if and (hasKey .Values "enabled") (not .Values.enabled) }}
+{{- fail "enabled: false works only as the condition of a dependency in a parent chart; to stop removals, set config.paused: true" }}
+{{- end }}
+
 {{- /* Detection runs on every upgrade, so "*" would enforce the preset of a new product without a review. */}}
 {{- if and $config.enforce (not (hasKey .Values.config "presets")) }}
 {{- fail (print "config.enforce requires an explicit config.presets list, which may be empty; "
