@@ -656,6 +656,13 @@ func TestHookAvoidsFailedNodes(t *testing.T) {
 	}
 }
 
+func TestHookFollowsNodeAffinity(t *testing.T) {
+	pods := podTemplates(t, renderObjects(t, `affinity:
+  nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchExpressions: [{key: a, operator: Exists}]}]}}
+  podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: a, labelSelector: {}}]}`))
+	framework.Equal(t, pods["unstale-validate"].Spec.Affinity, &corev1.Affinity{NodeAffinity: pods["unstale"].Spec.Affinity.NodeAffinity})
+}
+
 // TestOneAgentPerNode verifies that the DaemonSets select disjoint nodes. Two agents on a node would compete for its
 // ports and its SweepReport entry. With node recovery, the pruner DaemonSet must take the place of the regular one on
 // the nodes that have one of pruner.nodeLabels.

@@ -27,6 +27,10 @@ spec:
       automountServiceAccountToken: false
       restartPolicy: Never
       nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") .Values.nodeSelector | toJson }}
+      {{- /* The image may run only on the agents' nodes. Their pod affinities are left out, because those could exclude every node. */}}
+      {{- with (.Values.affinity).nodeAffinity }}
+      affinity: {nodeAffinity: {{ toJson . }}}
+      {{- end }}
       tolerations:
       {{- range .Values.pruner.nodeLabels }}
       - {key: {{ quote . }}, operator: Exists}
