@@ -20,6 +20,7 @@ type dashboard struct {
 		ID      int
 		Title   string
 		Type    string
+		Options struct{ TextMode string }
 		GridPos struct{ X, Y, W, H int }
 		Targets []struct {
 			Expr, LegendFormat string
@@ -80,6 +81,10 @@ func TestTilesShowCurrentValues(t *testing.T) {
 		for _, target := range panel.Targets {
 			if isTile := panel.Type == "stat"; isTile != (target.Instant && !target.Range) {
 				t.Errorf("the %s panel %q has the wrong type of query", panel.Type, panel.Title)
+			}
+			// By default, Grafana hides the name of a tile's only series.
+			if panel.Type == "stat" && target.LegendFormat != "" && panel.Options.TextMode != "value_and_name" {
+				t.Errorf("the tile %q can hide its legend", panel.Title)
 			}
 		}
 	}
