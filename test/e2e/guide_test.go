@@ -258,7 +258,26 @@ func TestInstallationGuide(t *testing.T) {
 		t.Error("undo must restore the key, and cannot undo the taint")
 	}
 	expect(hasKeys("gone"))
+
+	r.uninstallWithoutRelease(uninstall)
 	r.run(deleteHistory)
+}
+
+// uninstallWithoutRelease loses Helm's record of a release, and follows the guide. It then installs the same objects from another
+// namespace, which Helm refuses if one of them is left. uninstall holds the guide's commands for an intact release.
+func (r *reader) uninstallWithoutRelease(uninstall string) {
+	// The preset kured adds a Role in kube-system. No Node matches the selector, so there are no pods to wait for.
+	const install = "helm install unstale deploy/chart/unstale --values values.yaml --no-hooks --create-namespace " +
+		"--set 'config.presets={kured}' --set nodeSelector.pool=none --namespace "
+	r.run(install + "unstale\nkubectl delete namespace unstale")
+
+	deleted := r.run(r.blocks(uninstallGuide, "Without a Helm release")[0].Text)
+	if strings.LastIndex(deleted, "rbac.authorization.k8s.io") > strings.Index(deleted, "admissionregistration.k8s.io") {
+		r.Error("a permission has outlived an admission policy")
+	}
+	_, otherCommands, _ := strings.Cut(uninstall, "\n")
+	r.run(otherCommands)
+	r.run(install + "default\nhelm uninstall unstale --namespace default")
 }
 
 // TestReplacingStolenKey runs the documented commands as they are printed. They must replace all agents and the pruner with
