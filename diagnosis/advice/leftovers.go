@@ -119,6 +119,7 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 	locks = append(locks, a.forLocksOfDownNode(node)...)
 	guesses = append(guesses, a.forGuesses(result.PossiblyStale, name)...)
 	var releases []*stuck.Step
+	silence := " To keep the entry and silence the scan, annotate its object with " + keepSetting + "."
 	sign := signOfLife(node)
 	if sign != "" {
 		guesses = nil
@@ -128,6 +129,7 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 		releases = forDeletions(result.HungDeletions, node.Mentions)
 		if len(guesses)+len(releases)+len(node.Items) == 0 && len(node.Mentions) > 0 && node.NextStep == nil {
 			guesses = append(guesses, a.editByHand(node.Mentions))
+			silence = "" // a mention alone needs no attention, and the annotation would hide later leaks in the object
 		}
 	}
 
@@ -165,7 +167,7 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 		add(": "+sign, nil)
 	}
 	if len(guesses) > 0 {
-		add(": "+question(node, name, objectsInQuestion(node, result.PossiblyStale)), nil)
+		add(": "+question(node, name, objectsInQuestion(node, result.PossiblyStale))+silence, nil)
 	}
 	return append(all, guesses...)
 }
@@ -232,8 +234,7 @@ func question(node *scan.Node, name, objects string) string {
 	if wasNode(node, name) {
 		text = "Only you can tell whether the product still needs the entry of this deleted node in " + objects + ". Go on only if it does not."
 	}
-	return text + " Check that the entry belongs to this cluster: another cluster can have a node of the same name. " +
-		"To keep the entry and silence the scan, annotate its object with " + keepSetting + "."
+	return text + " Check that the entry belongs to this cluster: another cluster can have a node of the same name."
 }
 
 // forTargets returns the sweeps that must name the node: those of locks, and those that remove other unverified items.
@@ -380,7 +381,7 @@ func forDeletions(deletions []scan.HungDeletion, mentions []scan.Mention) (steps
 func (a *Adviser) editByHand(mentions []scan.Mention) Advice {
 	const maxCommands = 3
 	advice := Advice{Text: "unstale recognizes no stale entries in the fields above, which may be history, or about another cluster. " +
-		"If one is wrong, edit it by hand."}
+		"If one is wrong, edit it by hand, and leave what it says about other nodes."}
 	if slices.ContainsFunc(mentions, func(m scan.Mention) bool { return m.Terminating }) {
 		advice.Text += fmt.Sprintf(" A custom resource that is terminating gets a step once it has waited for %.0f minutes.", stuck.LongTime.Minutes())
 	}

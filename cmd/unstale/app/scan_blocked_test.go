@@ -96,7 +96,8 @@ func TestLockIsTheOnlyTrace(t *testing.T) {
 	} {
 		server.Apply(t, "", change.Replace(kuredYAML("kured", "kube-system", "lost-1")))
 		run("--exit-code").expect(t, exitOK, cleanText)
-		run("why", "lost-1").expect(t, exitOK, "DaemonSet kube-system/kured", "edit it by hand").expectAbsent(t, "No node reboots", "unstale sweep")
+		run("why", "lost-1").expect(t, exitOK, "DaemonSet kube-system/kured", "edit it by hand").
+			expectAbsent(t, "No node reboots", "unstale sweep", "unstale.dev/keep")
 		run("why", "lost-10").expect(t, exitOK).expectAbsent(t, "kured")
 	}
 
