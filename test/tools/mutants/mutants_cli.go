@@ -97,7 +97,7 @@ var cliMutants = []mutant{
 		"diagnosis/advice/rules.go", "{waitForController, machineOff},", ""},
 	{"a machine that may run the control plane stays on", steps, "TestNextStep/only_server",
 		"diagnosis/advice/rules.go", "case f.mustStayOn() &&", "case false &&"},
-	{"every rule spares the control plane", steps, "TestEveryRuleSparesTheControlPlane/{labeled:true_size:1_othersReady:0_stopped:0}",
+	{"every rule spares the control plane", steps, "TestEveryRuleSparesTheControlPlane/{labeled:true_size:1_othersReady:0_stopped:0_renamed:_slice:}",
 		"diagnosis/advice/rules.go", "case f.mustStayOn() &&", "case f.mustStayOn() && rule.requirement&machineOff != 0 &&"},
 	{"a terminating Node that the control plane needs stays on", steps, "TestNextStep/last_server_is_deleted",
 		"diagnosis/stuck/controlplane.go", " || !n.DeletionTime.IsZero()", ""},
