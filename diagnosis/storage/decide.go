@@ -9,6 +9,7 @@ import (
 	"k8s.io/component-helpers/scheduling/corev1/nodeaffinity"
 
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/status"
 )
 
 // decideVolume returns the decision to report a volume whose node affinity names individual nodes but matches no Node.
@@ -18,7 +19,7 @@ import (
 // The returned node names depend on the reason:
 //   - NodeAffinityMismatch: some of the named nodes exist, but have other labels. The result lists those Nodes.
 //   - PinnedToDeletedNode: none of the named nodes exists. The result lists the deleted nodes.
-func decideVolume(v *volume, nodes *nodeIndex) (verdict.Decision, []string) {
+func decideVolume(v *volume, nodes *status.NodeIndex) (verdict.Decision, []string) {
 	required := v.Spec.NodeAffinity.Required
 	if required == nil || len(required.NodeSelectorTerms) == 0 {
 		return verdict.Decision{}, nil
@@ -27,23 +28,23 @@ func decideVolume(v *volume, nodes *nodeIndex) (verdict.Decision, []string) {
 	// The terms are alternatives, so the volume is reported only if every term is certain to match no Node.
 	deleted, mismatched := sets.New[string](), sets.New[string]()
 	for _, term := range required.NodeSelectorTerms {
-		key, values := pinnedNodes(&term, nodes)
+		key, values := nodes.PinnedNodes(&term)
 		selector, err := nodeaffinity.NewNodeSelector(&corev1.NodeSelector{NodeSelectorTerms: []corev1.NodeSelectorTerm{term}})
 		if len(values) == 0 || slices.Contains(values, "") || err != nil {
 			return verdict.Decision{}, nil
 		}
 		for _, value := range values {
-			existing := nodes.lookup(key, value)
+			existing := nodes.Lookup(key, value)
 			if len(existing) == 0 {
 				deleted.Insert(value)
 			}
 			for _, n := range existing {
 				// The scheduler matches only the labels and not the name, in CheckNodeAffinity of
 				// k8s.io/component-helpers/storage/volume. Importing that package would link every built-in API group.
-				if selector.Match(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Labels: n.labels}}) {
+				if selector.Match(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Labels: n.Labels}}) {
 					return verdict.Decision{}, nil
 				}
-				mismatched.Insert(n.name)
+				mismatched.Insert(n.Name)
 			}
 		}
 	}
@@ -53,19 +54,4 @@ func decideVolume(v *volume, nodes *nodeIndex) (verdict.Decision, []string) {
 		return verdict.Keep.Because(verdict.NodeAffinityMismatch, message), sets.List(mismatched)
 	}
 	return verdict.Keep.Because(verdict.PinnedToDeletedNode, message), sets.List(deleted)
-}
-
-// pinnedNodes returns the label key, or nameKey, and the values with which a term is limited to individual nodes.
-func pinnedNodes(term *corev1.NodeSelectorTerm, nodes *nodeIndex) (key string, values []string) {
-	for _, requirement := range term.MatchExpressions {
-		if requirement.Operator == corev1.NodeSelectorOpIn && nodes.identifiesNode(requirement.Key) {
-			return requirement.Key, requirement.Values
-		}
-	}
-	for _, requirement := range term.MatchFields {
-		if requirement.Operator == corev1.NodeSelectorOpIn && requirement.Key == metav1.ObjectNameField {
-			return nameKey, requirement.Values
-		}
-	}
-	return "", nil
 }

@@ -8,6 +8,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -118,10 +119,10 @@ func TestDecideVolume(t *testing.T) {
 			if err := yaml.Unmarshal([]byte(manifest), &v); err != nil {
 				t.Fatal(err)
 			}
-			index := newNodeIndex()
-			index.trackKeys(v.Spec.NodeAffinity.Required)
+			index := status.NewNodeIndex()
+			index.TrackKeys(v.Spec.NodeAffinity.Required)
 			for nodeName, labels := range nodes {
-				index.add(nodeName, labels)
+				index.Add(nodeName, labels)
 			}
 
 			decision, names := decideVolume(&v, index)

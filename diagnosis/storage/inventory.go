@@ -41,7 +41,7 @@ type Inventory struct {
 	unboundClaims []*claim
 	claims        map[string]claimState // by NAMESPACE/NAME
 	kept          map[[2]string]bool    // by kind and name; a claim's name is NAMESPACE/NAME
-	nodes         *nodeIndex
+	nodes         *status.NodeIndex
 }
 
 type claimState struct {
@@ -53,7 +53,7 @@ type claimState struct {
 // attachments, because those have neither the namespace nor the labels of their claims, but reports only those that
 // belong to ClaimsInScope or match Selector. Errors are recorded in Inventory.Lists.
 func Read(ctx context.Context, client *kube.Client, namespace, labelSelector string) *Inventory {
-	inv := &Inventory{TerminatingClaims: sets.New[string](), ClaimsInScope: sets.New[string](), nodes: newNodeIndex()}
+	inv := &Inventory{TerminatingClaims: sets.New[string](), ClaimsInScope: sets.New[string](), nodes: status.NewNodeIndex()}
 	inv.kept, inv.claims = map[[2]string]bool{}, map[string]claimState{}
 	var err error
 	if inv.Selector, err = labels.Parse(labelSelector); err != nil || namespace != "" {
@@ -70,7 +70,7 @@ func Read(ctx context.Context, client *kube.Client, namespace, labelSelector str
 
 	err = kube.Each(ctx, client, kube.Ref{Resource: status.PersistentVolumes.GroupVersionResource}, opts, func(v *volume) error {
 		if required := v.Spec.NodeAffinity.Required; required != nil {
-			inv.nodes.trackKeys(required)
+			inv.nodes.TrackKeys(required)
 		}
 		inv.volumes = append(inv.volumes, v)
 		inv.noteKept(status.PersistentVolumes, v.Metadata.Name, v.Metadata.Annotations)
@@ -111,7 +111,7 @@ func (inv *Inventory) isKept(kind, name, claim string) bool {
 
 // AddNode records an existing Node.
 func (inv *Inventory) AddNode(node *metav1.PartialObjectMetadata) {
-	inv.nodes.add(node.Name, node.Labels)
+	inv.nodes.Add(node.Name, node.Labels)
 }
 
 func (inv *Inventory) inScope(objectLabels labels.Set, claim string) bool {
@@ -153,7 +153,7 @@ func (inv *Inventory) LocalVolumes() map[string][]LocalVolume {
 		if claim := v.boundClaim(); (claim == "" && !isReleased) || !inv.inScope(v.Metadata.Labels, claim) {
 			continue
 		}
-		names := inv.nodesOf(v)
+		names := inv.nodes.NodesOf(v.Spec.NodeAffinity.Required)
 		for name := range names {
 			out := inv.localVolume(v)
 			out.Replicated = len(names) > 1
@@ -161,26 +161,6 @@ func (inv *Inventory) LocalVolumes() map[string][]LocalVolume {
 		}
 	}
 	return byNode
-}
-
-// nodesOf returns the existing Nodes that a volume is limited to, or nil if its affinity does not name individual nodes.
-func (inv *Inventory) nodesOf(v *volume) sets.Set[string] {
-	if v.Spec.NodeAffinity.Required == nil {
-		return nil
-	}
-	names := sets.New[string]()
-	for _, term := range v.Spec.NodeAffinity.Required.NodeSelectorTerms {
-		key, values := pinnedNodes(&term, inv.nodes)
-		if len(values) == 0 {
-			return nil
-		}
-		for _, value := range values {
-			for _, n := range inv.nodes.lookup(key, value) {
-				names.Insert(n.name)
-			}
-		}
-	}
-	return names
 }
 
 func (inv *Inventory) localVolume(v *volume) *LocalVolume {
@@ -219,7 +199,7 @@ func (inv *Inventory) Evaluate() []Finding {
 	}
 	for node, attachments := range inv.Attachments() {
 		for _, a := range attachments {
-			if a.InScope && !inv.nodes.exists(node) {
+			if a.InScope && !inv.nodes.Exists(node) {
 				findings = append(findings, Finding{
 					Kind:       status.VolumeAttachments.Kind,
 					Name:       a.Name,
@@ -233,7 +213,7 @@ func (inv *Inventory) Evaluate() []Finding {
 		}
 	}
 	for _, c := range inv.unboundClaims {
-		if node := c.Metadata.Annotations.SelectedNode; !inv.nodes.exists(node) {
+		if node := c.Metadata.Annotations.SelectedNode; !inv.nodes.Exists(node) {
 			findings = append(findings, Finding{
 				Kind:      status.PersistentVolumeClaims.Kind,
 				Namespace: c.Metadata.Namespace,
