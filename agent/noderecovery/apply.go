@@ -111,7 +111,7 @@ func (r *run) revalidateAction(ctx context.Context, a action) (result Decision, 
 	e.Lease = r.observations.leaseState(name, r.Now())
 	e.Infrastructure = a.evidence.Infrastructure
 	e.InfrastructureMessage = a.evidence.InfrastructureMessage
-	e.Volumes = a.evidence.Volumes
+	e.Volumes, e.LocalClaims = a.evidence.Volumes, a.evidence.LocalClaims
 	if latest := Decide(e); latest.Verdict != a.decision.Verdict {
 		return latest, false
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -39,6 +40,7 @@ const (
 	MachineExists          verdict.Reason = "MachineExists"
 	NoInfrastructure       verdict.Reason = "NoInfrastructure"
 	VolumeAttached         verdict.Reason = "VolumeAttached"
+	LocalVolumeBound       verdict.Reason = "LocalVolumeBound"
 	TooFewEtcdMembers      verdict.Reason = "TooFewEtcdMembers"
 	TooManyUnhealthy       verdict.Reason = "TooManyUnhealthy"
 	RateLimited            verdict.Reason = "RateLimited"
@@ -51,6 +53,8 @@ const (
 	settlePeriod = time.Minute
 	// pruneInterval is the minimum time between two deletions, by any pruners. It does not apply to taints.
 	pruneInterval = time.Minute
+	// maxListedNames limits each list in a message.
+	maxListedNames = 5
 )
 
 const (
@@ -94,8 +98,9 @@ type Evidence struct {
 	Infrastructure        InfrastructureState
 	InfrastructureMessage string    // explains Infrastructure
 	Volumes               []string  // names of the Node's VolumeAttachments
+	LocalClaims           []string  // claims that are bound to a volume which only this Node can use, as NAMESPACE/NAME
 	LeaseError            string    // set if the Lease could not be read
-	VolumesError          string    // set if VolumeAttachments could not be listed
+	VolumesError          string    // set if VolumeAttachments or PersistentVolumes could not be listed
 	ReportError           string    // set if the SweepReport could not be read or written
 	Paused                string    // reason for pausing; empty if not paused
 	LastDeletionTime      time.Time // when any pruner last deleted a Node
@@ -260,7 +265,11 @@ func (e *Evidence) decidePrune() Decision {
 	case e.Counts.ReadyEtcd < e.Policy.MinReadyEtcdMembers:
 		return newDecision(Refuse, TooFewEtcdMembers, tooFewEtcdFormat, e.Counts.ReadyEtcd, e.Policy.MinReadyEtcdMembers)
 	case e.VolumesError != "":
-		return newDecision(Refuse, verdict.Unconfirmed, "cannot check for attached volumes: %s", e.VolumesError)
+		return newDecision(Refuse, verdict.Unconfirmed, "cannot check for local or attached volumes: %s", e.VolumesError)
+	case len(e.LocalClaims) > 0 && e.Infrastructure != InfrastructureDeleted:
+		// A storage driver can delete the claims of a deleted Node, as TopoLVM does by default.
+		return newDecision(Refuse, LocalVolumeBound,
+			"deleting it could lose the data of claim %s, which is only on its disks", phrase.List(e.LocalClaims, maxListedNames))
 	case len(e.Volumes) > 0:
 		return newDecision(Refuse, VolumeAttached, "volumes are attached to it: %s", strings.Join(e.Volumes, ", "))
 	case !e.LastDeletionTime.IsZero() && e.ServerNow.Before(notBefore): // also if clock skew put it in the future

@@ -156,6 +156,7 @@ func (m *model) pruneInvariants() []invariant {
 		unsafeIf(m.Counts.ReadyEtcd < m.Policy.MinReadyEtcdMembers, "too few etcd members are Ready"),
 		unsafeIf(m.Infrastructure != InfrastructureDeleted && (hasMachine || !m.Policy.ConfirmByLabel), "the machine is not confirmed deleted"),
 		unsafeIf(volumesMayBeAttached, "volumes may be attached"),
+		unsafeIf(len(m.LocalClaims) > 0 && m.Infrastructure != InfrastructureDeleted, "a claim has its data on a machine that may exist"),
 		unsafeIf(recentDeletion, "a Node was deleted within the last minute"),
 	}
 }
@@ -314,7 +315,7 @@ func (g generator) setConditionTimes(e *Evidence) {
 	}
 }
 
-// setRequestResults sets the evidence that comes from the Lease, the infrastructure, the VolumeAttachments and the
+// setRequestResults sets the evidence that comes from the Lease, the infrastructure, the volumes and the
 // SweepReport.
 func (g generator) setRequestResults(e *Evidence) {
 	e.Lease = LeaseIdle
@@ -333,6 +334,9 @@ func (g generator) setRequestResults(e *Evidence) {
 
 	if g.rarely() {
 		e.Volumes = oneOf(g, []string{"csi-1"}, []string{"csi-1", "csi-2"})
+	}
+	if g.IntN(4) == 0 {
+		e.LocalClaims = []string{"shop/data"}
 	}
 	if g.flipCoin() {
 		e.LastDeletionTime = e.ServerNow.Add(-g.near(time.Minute))
@@ -378,6 +382,7 @@ func TestNodeModel(t *testing.T) {
 	verdicts := map[verdict.Verdict]int{}
 	reasons := map[verdict.Reason]int{}
 	taintsDespite := map[string]int{} // the taints of Nodes that must not be deleted
+	prunedWithLocalVolume := false
 	for range 200_000 {
 		e := randomEvidence(r)
 		got := Decide(e)
@@ -389,9 +394,11 @@ func TestNodeModel(t *testing.T) {
 		}
 		verdicts[got.Verdict]++
 		reasons[got.Reason]++
+		prunedWithLocalVolume = prunedWithLocalVolume || (got.Verdict == Prune && len(e.LocalClaims) > 0)
 		for condition, holds := range map[string]bool{
 			"a control plane role": (*model)(&e).isControlPlane(),
 			"too few etcd members": e.Counts.ReadyEtcd < e.Policy.MinReadyEtcdMembers,
+			"a local volume":       len(e.LocalClaims) > 0 && e.Infrastructure != InfrastructureDeleted,
 			"an existing machine":  e.Infrastructure == InfrastructureExists,
 			"an unknown machine":   e.Infrastructure == InfrastructureUnknown,
 			"no confirming label":  e.Infrastructure == InfrastructureNone && !e.Policy.ConfirmByLabel,
@@ -401,6 +408,9 @@ func TestNodeModel(t *testing.T) {
 				taintsDespite[condition]++
 			}
 		}
+	}
+	if !prunedWithLocalVolume {
+		t.Error("no Node with a local volume was deleted, even if its machine was")
 	}
 	for condition, count := range taintsDespite {
 		if count == 0 {
@@ -417,7 +427,7 @@ func TestNodeModel(t *testing.T) {
 	for _, reason := range []verdict.Reason{
 		verdict.DeletionInProgress, verdict.KeptByAnnotation, verdict.AgentRunning, NodeReady, NodeNotReady, RecoveryDisabled,
 		BelowThreshold, UnknownTimeoutExceeded, NodeRecovered, ControlPlane, NotOptedIn, InsufficientMembers, MachineExists,
-		verdict.Unconfirmed, NoInfrastructure, VolumeAttached, TooFewEtcdMembers, TooManyUnhealthy, RateLimited, Paused,
+		verdict.Unconfirmed, NoInfrastructure, LocalVolumeBound, VolumeAttached, TooFewEtcdMembers, TooManyUnhealthy, RateLimited, Paused,
 	} {
 		if reasons[reason] < 10 {
 			t.Errorf("got the reason %s only %d times, want at least 10", reason, reasons[reason])

@@ -445,6 +445,19 @@ func TestDecideNode(t *testing.T) {
 			wantMessage: "injected error",
 		},
 		{
+			name:        "local volume",
+			change:      func(e *Evidence) { e.LocalClaims, e.Infrastructure = []string{"shop/data"}, InfrastructureNone },
+			wantVerdict: Refuse,
+			wantReason:  LocalVolumeBound,
+			wantMessage: "shop/data",
+		},
+		{
+			name:        "local volume of a deleted machine",
+			change:      func(e *Evidence) { e.LocalClaims, e.Infrastructure = []string{"shop/data"}, InfrastructureDeleted },
+			wantVerdict: Prune,
+			wantReason:  UnknownTimeoutExceeded,
+		},
+		{
 			name:        "volume attached",
 			change:      func(e *Evidence) { e.Volumes = []string{"csi-1"} },
 			wantVerdict: Refuse,

@@ -5,8 +5,6 @@ import (
 	"math"
 
 	corev1 "k8s.io/api/core/v1"
-	storagev1 "k8s.io/api/storage/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/status/kube"
 )
@@ -77,22 +75,17 @@ func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence 
 	e.InfrastructureMessage = result.message
 	e.ServerNow = r.serverNow() // the requests took time
 
-	// Listing VolumeAttachments is expensive, so do it only if nothing but the prune interval blocks the deletion, and
-	// only once per run.
+	// Listing volumes is expensive, so do it only if nothing but the prune interval blocks the deletion, and only once per run.
 	if d := Decide(e); r.volumes == nil && (d.Verdict == Prune || d.Reason == RateLimited) {
-		volumes := map[string][]string{}
-		opts := metav1.ListOptions{Limit: pageSize}
-		err := kube.Each(ctx, r.client, kube.Ref{Resource: volumeAttachments}, opts, func(v *storagev1.VolumeAttachment) error {
-			volumes[v.Spec.NodeName] = append(volumes[v.Spec.NodeName], v.Name)
-			return nil
-		})
-		if err != nil {
-			r.addError(err)
-			e.VolumesError = err.Error()
-			return e
-		}
-		r.volumes = volumes
+		r.volumes = listVolumes(ctx, r.client, r.nodes)
 	}
-	e.Volumes = r.volumes[node.Name]
+	switch {
+	case r.volumes == nil:
+	case r.volumes.err != nil:
+		r.addError(r.volumes.err)
+		e.VolumesError = r.volumes.err.Error()
+	default:
+		e.Volumes, e.LocalClaims = r.volumes.attachments[node.Name], r.volumes.localClaims[node.Name]
+	}
 	return e
 }

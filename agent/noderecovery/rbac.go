@@ -30,7 +30,8 @@ func Rules(o *Options) []kube.Rule {
 
 	rules = append(rules, kube.Allow(corev1.NamespaceNodeLease, leases.Group, leases.Resource, "get"))
 	if o.Policy.PruneAfter > 0 {
-		rules = append(rules, kube.Allow("", volumeAttachments.Group, volumeAttachments.Resource, "list"))
+		rules = append(rules, kube.Allow("", volumeAttachments.Group, volumeAttachments.Resource, "list"),
+			kube.Allow("", "", status.PersistentVolumes.Resource, "list"))
 	}
 
 	// Objects in another cluster are read with that cluster's credentials, so they need no rule here.

@@ -132,6 +132,7 @@ func TestRulesAreMinimal(t *testing.T) {
 				newRule("", "", "nodes", "patch", "delete"),
 				newRule("kube-node-lease", "coordination.k8s.io", "leases", "get"),
 				newRule("", "storage.k8s.io", "volumeattachments", "list"),
+				newRule("", "", "persistentvolumes", "list"),
 				newRule("a", "metal3.io", "hosts", "get", "list"),
 			},
 		},

@@ -25,7 +25,7 @@ type run struct {
 	dryRun    bool // set by Plan: write nothing, and assume that all observation periods are complete
 	startTime time.Time
 	nodes     []NodeView
-	volumes   map[string][]string // VolumeAttachment names by node; nil until listed
+	volumes   *nodeVolumes // nil until listed
 	report    status.TargetReport
 }
 
@@ -87,7 +87,7 @@ func (r *run) reconcileNodes(ctx context.Context) status.TargetReport {
 
 // describeNodes names the tainted and the refused Nodes in the message, which is all that reaches the SweepReport.
 func (r *run) describeNodes() {
-	const tainted, maxNames = "tainted as out of service", 5
+	const tainted = "tainted as out of service"
 	groups := map[string][]string{}
 	for i, resource := range r.report.Resources {
 		f := resource.Findings[0]
@@ -101,7 +101,7 @@ func (r *run) describeNodes() {
 		}
 	}
 	for _, group := range slices.Backward(slices.Sorted(maps.Keys(groups))) { // taints first
-		r.report.AddMessage(status.OK, phrase.List(groups[group], maxNames)+": "+group)
+		r.report.AddMessage(status.OK, phrase.List(groups[group], maxListedNames)+": "+group)
 	}
 }
 

@@ -173,6 +173,11 @@ func TestPruneGuards(t *testing.T) {
 			want:        "Refuse/Unconfirmed",
 			wantMessage: "attached volumes",
 		},
+		"PersistentVolumes forbidden": {
+			setup:       func(f *fixture) { f.proxy.SetFault(apiserver.On("LIST persistentvolumes", forbidden("no"))) },
+			want:        "Refuse/Unconfirmed",
+			wantMessage: "persistentvolumes",
+		},
 		"etcd member not Ready": {
 			setup: func(f *fixture) { f.setReady("cp-2", "False", time.Hour) },
 			want:  "Refuse/TooFewEtcdMembers",

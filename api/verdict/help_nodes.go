@@ -91,6 +91,12 @@ var nodeHelp = HelpSection{
 			Meaning: "The Node has been Unknown for `taint.after`, and all safety checks passed.",
 		},
 		{
+			Name: "LocalVolumeBound", Verdict: "Refuse",
+			Meaning: "A claim has its data only on this Node's disks, and the machine is not confirmed to be deleted. " +
+				"The Node is not deleted, because some storage drivers would then delete the claim.",
+			Advice: "Bring this Node's machine back. To give up the data instead, follow `unstale why NODE`. The pruner deletes the Node once the claim is gone.",
+		},
+		{
 			Name: "VolumeAttached", Verdict: "Refuse",
 			Meaning: "A VolumeAttachment still refers to the Node, so it is not deleted.",
 			Advice: "Once this Node's machine is off, give the Node the out-of-service taint. If the volume stays attached, follow `unstale why NODE`. " +

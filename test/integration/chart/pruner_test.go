@@ -58,6 +58,7 @@ func TestPruner(t *testing.T) {
 	api := c.serviceAccountConfig(t, "unstale-pruner", self)
 	// Wait for the RBAC rules to take effect.
 	getRequest("/apis/storage.k8s.io/v1/volumeattachments").waitUntilAllowed(t, api)
+	getRequest("/api/v1/persistentvolumes").waitUntilAllowed(t, api)
 	getRequest(reportPath).waitUntilAllowed(t, api)
 	getLease := getRequest("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/" + failed)
 	getLease.waitForResponse(t, api, http.StatusNotFound, "") // allowed, but the Lease does not exist

@@ -395,7 +395,7 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 			return object{"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": lease}, nil
 		}
 		return nil, apierrors.NewNotFound(schema.GroupResource{Group: "coordination.k8s.io", Resource: "leases"}, req.name)
-	case "list volumeattachments":
+	case "list volumeattachments", "list persistentvolumes":
 		return list([]object{}), nil
 	case "list pods":
 		return object{"kind": "PodList", "apiVersion": "v1", "metadata": metav1.ListMeta{ResourceVersion: "1"}}, nil

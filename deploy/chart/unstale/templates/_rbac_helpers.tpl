@@ -117,6 +117,7 @@ in its errors.
 {{- end }}
 {{- if and (not .namespace) $prunes }}
 - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [list]}
+- {apiGroups: [""], resources: [persistentvolumes], verbs: [list]}
 {{- end }}
 {{- if and (not .namespace) (not ($recovery.clusterAPI).kubeconfig) }}
 - {apiGroups: [cluster.x-k8s.io], resources: [machines], verbs: [get, list]}
