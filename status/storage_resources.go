@@ -1,8 +1,6 @@
 package status
 
 import (
-	"slices"
-
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/status/kube"
@@ -31,9 +29,16 @@ func StorageResources() []kube.APIResource {
 	return []kube.APIResource{VolumeAttachments, PersistentVolumes, PersistentVolumeClaims}
 }
 
-// IsStorage reports whether resource is one of StorageResources.
-func IsStorage(resource schema.GroupResource) bool {
-	return slices.ContainsFunc(StorageResources(), func(storage kube.APIResource) bool {
-		return storage.GroupResource().String() == resource.String()
-	})
+// deletionRisks has the resources that no target may delete.
+var deletionRisks = map[schema.GroupResource]string{
+	VolumeAttachments.GroupResource():         "deleting volumeattachments can corrupt or destroy data",
+	PersistentVolumes.GroupResource():         "deleting persistentvolumes can corrupt or destroy data",
+	PersistentVolumeClaims.GroupResource():    "deleting persistentvolumeclaims can corrupt or destroy data",
+	kube.Pods.GroupResource():                 "a deleted Node does not prove that its pods have stopped",
+	kube.Namespaces.GroupResource():           "deleting a Namespace also deletes the claims in it",
+	{Group: "apps", Resource: "statefulsets"}: "deleting a StatefulSet can also delete its claims",
 }
+
+// DeletionRisk returns why no target may delete the objects of a resource, as a clause that follows "because". It returns ""
+// if one may.
+func DeletionRisk(resource schema.GroupResource) string { return deletionRisks[resource] }

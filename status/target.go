@@ -57,7 +57,8 @@ type Target struct {
 	// as Nodes are removed.
 	Trusted bool `json:"trusted,omitempty"`
 	// ReportOnly marks a target that is never enforced or swept, so the state of deleted nodes counts as blocked. It is
-	// required if the target could delete Pods, PersistentVolumes, PersistentVolumeClaims or VolumeAttachments.
+	// required if the target could delete Pods, StatefulSets, Namespaces, PersistentVolumes, PersistentVolumeClaims or
+	// VolumeAttachments.
 	ReportOnly bool `json:"reportOnly,omitempty"`
 	// GracePeriod is how long an entry or object must be stale before it is removed, from 1s to 1h. Defaults to the file's
 	// top-level value, or in Go to 1m.
@@ -74,7 +75,8 @@ type Target struct {
 	ClearOnStop bool `json:"clearOnStop,omitempty"`
 
 	// Lock declares that each entry or object is a lock, which other nodes wait for. A scan then reports it as blocked if
-	// its node is down, or if no Node has the name of its holder. It has no effect on removals.
+	// its node is down, or if no Node has the name of its holder. The lock of a deleted control plane Node is
+	// removed only by a sweep that names the node.
 	Lock bool `json:"lock,omitempty"`
 
 	// Objects is nil for a target of entries.

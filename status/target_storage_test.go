@@ -20,6 +20,9 @@ func TestTargetsCannotDeleteStorage(t *testing.T) {
 		{resource: schema.GroupResource{Resource: "persistentvolumes"}, protected: true},
 		{resource: schema.GroupResource{Resource: "persistentvolumeclaims"}, protected: true},
 		{resource: schema.GroupResource{Group: "storage.k8s.io", Resource: "volumeattachments"}, protected: true},
+		{resource: schema.GroupResource{Resource: "namespaces"}, protected: true},
+		{resource: schema.GroupResource{Group: "apps", Resource: "statefulsets"}, protected: true},
+		{resource: schema.GroupResource{Group: "apps", Resource: "deployments"}, protected: false},
 		{resource: schema.GroupResource{Group: "example.com", Resource: "volumeattachments"}, protected: false},
 	}
 	finalizers := document.EntryPath{

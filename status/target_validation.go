@@ -44,13 +44,8 @@ func (t *Target) Validate(fldPath *field.Path) field.ErrorList {
 
 	// Removing the last finalizer of an object can delete it.
 	canDelete := !t.ReportOnly && (t.Objects != nil || t.RemovesFinalizers())
-	switch {
-	case canDelete && IsStorage(t.Resource.GroupResource()):
-		detail := "must be true, because deleting " + t.Resource.Resource + " can corrupt or destroy data"
-		allErrs = append(allErrs, field.Required(fldPath.Child("reportOnly"), detail))
-	case canDelete && t.Resource.GroupResource() == kube.Pods.GroupResource():
-		const detail = "must be true, because a deleted Node does not prove that its pods have stopped"
-		allErrs = append(allErrs, field.Required(fldPath.Child("reportOnly"), detail))
+	if risk := DeletionRisk(t.Resource.GroupResource()); canDelete && risk != "" {
+		allErrs = append(allErrs, field.Required(fldPath.Child("reportOnly"), "must be true, because "+risk))
 	}
 
 	if t.ClearOnStop && t.Subresource() != "status" {

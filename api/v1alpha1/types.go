@@ -200,6 +200,8 @@ type DeletedNode struct {
 	NodeCount int64 `json:"nodeCount,omitempty"`
 	// Held is true if a maxStale hold has started for the node, so that the next owner of a resource continues it.
 	Held bool `json:"held,omitempty"`
+	// ControlPlane is true if the Node had a control plane or etcd role label. Only a sweep that names such a node releases its locks.
+	ControlPlane bool `json:"controlPlane,omitempty"`
 }
 
 // RecoveryStatus is the persistent state of node recovery.

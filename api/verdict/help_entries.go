@@ -68,6 +68,11 @@ var entryHelp = HelpSection{
 			Advice:  "Wait, or stop the kubelet that renews it.",
 		},
 		{
+			Name: "ControlPlaneLock", Verdict: "Keep",
+			Meaning: "A deleted control plane or etcd Node holds the lock. Agents never release it, because the next holder could reboot another member, which can cost the control plane its majority.",
+			Advice:  "Replace that member first. Then run `unstale why NODE`, which prints the sweep that releases the lock. For kured, that is `unstale sweep kured --node NODE`.",
+		},
+		{
 			Name: "OwnerExists", Verdict: "Keep",
 			Meaning: "The object has an owner reference to something other than its own Node, a DaemonSet or a Namespace.",
 			Advice:  "If the owner is a pod, wait until Kubernetes has deleted it. Otherwise, remove the node through the owner's controller. If the owner never cleans up after nodes, add its kind to `ignoreOwnerKinds`.",

@@ -1,6 +1,6 @@
 package verdict
 
-// Reasons for reporting a storage object. unstale never deletes one.
+// Reasons for reporting a storage object. No target may delete one.
 const (
 	AttachedToDeletedNode Reason = "AttachedToDeletedNode" // the Node of a VolumeAttachment does not exist
 	PinnedToDeletedNode   Reason = "PinnedToDeletedNode"   // a PersistentVolume's affinity names only deleted nodes

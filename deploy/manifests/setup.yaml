@@ -165,6 +165,11 @@ spec:
                 items:
                   description: DeletedNode records the deletion of a Node.
                   properties:
+                    controlPlane:
+                      description: ControlPlane is true if the Node had a control
+                        plane or etcd role label. Only a sweep that names such a node
+                        releases its locks.
+                      type: boolean
                     deletionTime:
                       description: DeletionTime is when an agent observed the deletion.
                         A maxStale hold ends one hour later.

@@ -97,6 +97,27 @@ func releaseNode(f *facts) *stuck.Step {
 	return step
 }
 
+// releaseRenamedNode replaces releaseNode for the old Node of a renamed host, whose machine must stay.
+func releaseRenamedNode(f *facts) *stuck.Step {
+	if !f.Complete {
+		return readEverything()
+	}
+	var condition string
+	if mayRunPods := len(f.Pods)+len(f.attachments) > 0 || f.AgentRuns; mayRunPods {
+		condition = ", and the machine has restarted since the rename, so that the pods of " + f.Name + " no longer run"
+	}
+	step := waitForController(f)
+	if step == nil {
+		step = removeFinalizer("the Node "+f.Name, []string{"node", f.Name}, f.Finalizers[0], 0, condition)
+		step.Expect = "The old Node disappears with its last finalizer."
+	}
+	// The controller does not know of the rename, so its cleanup can still end the machine or delete its claims.
+	step.Instruction = "The machine seems to run as " + f.RenamedTo + " now, which has the same address and system UUID, so only its old Node must go. " +
+		f.majorityCheck() + nameOnlyCopies(f.OnlyCopies) + step.Instruction
+	step.HelpURL = renamedHostsURL
+	return step
+}
+
 // checkNodeFinalizer has no command, because the Node is still Ready.
 func checkNodeFinalizer(f *facts) *stuck.Step {
 	if len(f.Finalizers) == 0 {
@@ -138,9 +159,13 @@ func forHungDeletion(d *scan.HungDeletion, nodes []*scan.Node) *stuck.Step {
 	}
 	var mention *scan.Mention // of a lost node
 	var volumes []storage.LocalVolume
+	var majorityCheck string
 	for _, n := range nodes {
 		if m := first(n.Mentions, func(m scan.Mention) bool { return m.Object == d.Object }); m != nil && isLost(n) {
 			mention = m
+			if n.ControlPlane {
+				majorityCheck = checkMajority(n.Name)
+			}
 			for _, finding := range n.Storage {
 				if finding.Volume != nil {
 					volumes = append(volumes, *finding.Volume)
@@ -157,7 +182,7 @@ func forHungDeletion(d *scan.HungDeletion, nodes []*scan.Node) *stuck.Step {
 	case mention.InUse != "": // without the finalizer, the garbage collector would delete what runs there
 		step.Instruction += " The object also names " + mention.InUse + ", so the controller may be protecting something that is still in use."
 	case d.Machine: // without its object, a machine that still runs is lost to its controller
-		step.Instruction = nameOnlyCopies(volumes) + checkController(d.String(), d.Finalizers[i]) + endMachine(d.String()) + "."
+		step.Instruction = majorityCheck + nameOnlyCopies(volumes) + checkController(d.String(), d.Finalizers[i]) + endMachine(d.String()) + "."
 	default:
 		step = removeFinalizer(d.String(), d.Kubectl("patch")[1:], d.Finalizers[i], i, "")
 	}

@@ -25,7 +25,7 @@ type Removal struct {
 	IsPartial bool
 }
 
-// isSwept reports whether a suggested sweep may include the item without further conditions.
+// isSwept reports whether a sweep without arguments includes the item.
 func (a *Adviser) isSwept(item scan.Item) bool {
 	return item.Class == v1alpha1.Stale && !a.Target(item.Target).SweptOnlyByName
 }
@@ -35,7 +35,7 @@ func (a *Adviser) RemoveAll(result *scan.Result, wide bool) Removal {
 	var all Removal
 	var needFlag, others []*scan.Node
 	for _, node := range result.Nodes {
-		swept := slices.DeleteFunc(slices.Clone(node.Items), func(item scan.Item) bool { return !a.isSwept(item) })
+		swept := slices.DeleteFunc(slices.Clone(node.Items), func(item scan.Item) bool { return !a.isSwept(item) || (item.IsLock && item.NeedsNodeFlag) })
 		if slices.ContainsFunc(swept, func(item scan.Item) bool { return item.NeedsNodeFlag }) {
 			needFlag = append(needFlag, node)
 		} else if slices.ContainsFunc(swept, func(item scan.Item) bool { return item.NodeName != "" }) {
@@ -68,11 +68,12 @@ func (a *Adviser) RemoveNode(node *scan.Node) Removal {
 }
 
 // removeNamed returns a sweep with --node. nameOf returns the value of that flag for an item, or "" to leave it out.
+// The sweep spares the targets of locks, because the flag would also release the lock of a control plane Node.
 func (a *Adviser) removeNamed(nodes []*scan.Node, nameOf func(scan.Item) string) (removal Removal) {
 	targets, flags, leavesItems := sets.New[string](), sets.New[string](), false
 	for _, node := range nodes {
 		for _, item := range node.Items {
-			if target := a.Target(item.Target); a.isSwept(item) && nameOf(item) != "" {
+			if target := a.Target(item.Target); a.isSwept(item) && !item.IsLock && nameOf(item) != "" {
 				targets.Insert(target.Argument)
 				flags.Insert("--node=" + nameOf(item))
 				removal.Add(item.Entries, item.Path == "")
@@ -106,16 +107,16 @@ func NodeToExplain(result *scan.Result) string {
 // passed to Annotate.
 func LockToReview(result *scan.Result) string {
 	for _, node := range result.Nodes {
-		if slices.ContainsFunc(node.Items, func(item scan.Item) bool { return item.SweptOnlyByName && mayBeStale(item.Finding) }) {
+		if slices.ContainsFunc(node.Items, func(item scan.Item) bool { return item.RequiredArgument != "" && mayBeStale(item.Finding) }) {
 			return node.Name
 		}
 	}
 	return ""
 }
 
-// mayBeStale reports whether a finding is stale, or could be if the user says that its name was a Node.
+// mayBeStale reports whether a finding is stale, or could be in a sweep that names its node.
 func mayBeStale(f verdict.Finding) bool {
-	return (f.Class == v1alpha1.Stale || f.Reason == verdict.UnknownName) && isNodeName(f.Key)
+	return (f.Class == v1alpha1.Stale || f.Reason == verdict.UnknownName || f.Reason == verdict.ControlPlaneLock) && isNodeName(f.Key)
 }
 
 // LockHolders is the counterpart of LockToReview for a plan. It returns the sorted names that may be stale in a target.

@@ -63,9 +63,17 @@ func (a *Adviser) Annotate(result *scan.Result) {
 	cluster := Cluster{Complete: result.Complete, HasNodeRecovery: a.hasNodeRecovery()}
 	for _, n := range result.Nodes {
 		n.NextStep = a.withCommand(NextStep(&n.Node, n.Storage, cluster))
+		if hasLocksInStep(n) {
+			for _, lock := range a.forLocksOfDownNode(n) {
+				n.NextStep.Expect = strings.TrimSpace(n.NextStep.Expect + " " + lock.Text)
+			}
+		}
 		for i := range n.Items {
 			item, target := &n.Items[i], a.Target(n.Items[i].Target)
-			item.Advice, item.SweptOnlyByName = a.forItem(n, item), target.SweptOnlyByName
+			item.Advice = a.forItem(n, item)
+			if target.SweptOnlyByName {
+				item.RequiredArgument = target.Argument
+			}
 			if j := slices.Index(n.Blocks, item.Lock()); j >= 0 && item.IsLock {
 				n.Blocks[j].Impact = target.Impact
 			}
@@ -93,6 +101,8 @@ func (a *Adviser) forItem(node *scan.Node, item *scan.Item) string {
 	switch {
 	case item.IsLock && reason == verdict.UnknownName && !isNodeName(item.Key):
 		return nextStep + ": No Node can have this name, so someone has probably taken the lock by hand. Ask them to release it."
+	case reason == verdict.ControlPlaneLock: // forTargets has its sweep
+		return ""
 	case item.Verdict != verdict.Keep || advice == "" || isOtherName:
 		return ""
 	case reason == verdict.UnknownName:
@@ -116,10 +126,13 @@ func (a *Adviser) forItem(node *scan.Node, item *scan.Item) string {
 func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) {
 	node := result.Nodes[0]
 	locks, guesses := a.forTargets(node, name)
-	locks = append(locks, a.forLocksOfDownNode(node)...)
-	guesses = append(guesses, a.forGuesses(result.PossiblyStale, name)...)
+	if !hasLocksInStep(node) {
+		locks = append(locks, a.forLocksOfDownNode(node)...)
+	}
+	removable := slices.DeleteFunc(slices.Clone(result.PossiblyStale), func(g scan.Guess) bool { return g.MayOwnStorage })
+	guesses = append(guesses, a.forGuesses(removable, name)...)
 	var releases []*stuck.Step
-	silence := " To keep the entry and silence the scan, annotate its object with " + keepSetting + "."
+	silence := " To leave the object as it is and silence the scan, annotate it with " + keepSetting + "."
 	sign := signOfLife(node)
 	if sign != "" {
 		guesses = nil
@@ -127,7 +140,7 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 	if isLost(node) {
 		guesses = append(guesses, a.forMentions(node.Mentions, result.PossiblyStale)...)
 		releases = forDeletions(result.HungDeletions, node.Mentions)
-		if len(guesses)+len(releases)+len(node.Items) == 0 && len(node.Mentions) > 0 && node.NextStep == nil {
+		if len(guesses)+len(releases)+len(node.Items)+len(result.PossiblyStale) == 0 && len(node.Mentions) > 0 && node.NextStep == nil {
 			guesses = append(guesses, a.editByHand(node.Mentions))
 			silence = "" // a mention alone needs no attention, and the annotation would hide later leaks in the object
 		}
@@ -166,8 +179,13 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 	if sign != "" && node.State.IsGone() && node.NextStep == nil {
 		add(": "+sign, nil)
 	}
+	for _, guess := range result.PossiblyStale {
+		if guess.MayOwnStorage && sign == "" {
+			add(": "+guess.Manual.Instruction+silence, nil)
+		}
+	}
 	if len(guesses) > 0 {
-		add(": "+question(node, name, objectsInQuestion(node, result.PossiblyStale))+silence, nil)
+		add(": "+question(node, name, removable)+silence, nil)
 	}
 	return append(all, guesses...)
 }
@@ -193,48 +211,75 @@ func wasNode(node *scan.Node, name string) bool {
 	return node.State == stuck.Deleted && name == node.Name
 }
 
-// objectsInQuestion names the objects that the guesses of ForLeftovers would change, because the node may also have entries
-// that are certainly stale.
-func objectsInQuestion(node *scan.Node, guesses []scan.Guess) string {
-	objects := sets.New[string]()
+// objectsInQuestion names the objects that the guesses of ForLeftovers would edit, and those that they would delete, because the
+// node may also have entries that are certainly stale. At most one of the results is empty.
+func objectsInQuestion(node *scan.Node, guesses []scan.Guess) (edited, deleted string) {
+	toEdit, toDelete := sets.New[string](), sets.New[string]()
+	add := func(object scan.Object, isWhole bool) {
+		if isWhole {
+			toDelete.Insert(object.String())
+		} else {
+			toEdit.Insert(object.String())
+		}
+	}
 	for _, item := range node.Items {
 		if item.IfNode.Verdict == verdict.Remove && !item.IsLock {
-			objects.Insert(item.Object.String())
+			add(item.Object, item.Path == "")
 		}
 	}
 	for _, guess := range guesses {
 		for _, object := range guess.Objects {
-			objects.Insert(object.String())
+			add(object, guess.IsWholeObject)
 		}
 	}
 	for _, mention := range node.Mentions {
 		if mention.Finalizer != "" && mention.Terminating {
-			objects.Insert(mention.String())
+			toEdit.Insert(mention.String())
 		}
 	}
-	const maxListed = 3
-	switch {
-	case len(objects) == 0 && len(node.Mentions) == 1: // without a guess, the advice is to edit the mentions by hand
-		return node.Mentions[0].String()
-	case len(objects) == 0:
-		return "the objects above"
-	case len(objects) > maxListed: // a guess does not name all of its objects, so they cannot be counted
-		return strings.Join(sets.List(objects)[:maxListed], ", ") + " and others"
+
+	list := func(objects sets.Set[string]) string {
+		const maxListed = 3
+		if len(objects) > maxListed { // a guess does not name all of its objects, so they cannot be counted
+			return strings.Join(sets.List(objects)[:maxListed], ", ") + " and others"
+		}
+		return strings.Join(sets.List(objects), ", ")
 	}
-	return strings.Join(sets.List(objects), ", ")
+	switch {
+	case len(toEdit)+len(toDelete) > 0:
+		return list(toEdit), list(toDelete)
+	case len(node.Mentions) == 1: // without a guess, the advice is to edit the mentions by hand
+		return node.Mentions[0].String(), ""
+	}
+	return "the objects above", ""
 }
 
-// question returns what the operator must decide before acting on a guess about the given objects.
-func question(node *scan.Node, name, objects string) string {
-	text := "Only you can tell: was " + name + " a node of this cluster, and does the product still need its entry in " + objects + "? "
+// question returns what the operator must decide before acting on the guesses.
+func question(node *scan.Node, name string, guesses []scan.Guess) string {
+	edited, deleted := objectsInQuestion(node, guesses)
+	state, noun := "its entry in "+edited, "entry"
+	if wasNode(node, name) {
+		state = "the entry of this deleted node in " + edited
+	}
+	var consequence string
+	switch {
+	case edited == "":
+		state, noun = deleted, "object"
+		consequence = " Also check that it owns no claim, because the whole object would be deleted, together with everything that it owns."
+	case deleted != "":
+		state, noun = state+", or "+deleted, "state"
+		consequence = " Also check that no claim belongs to " + deleted + ", because the whole object would be deleted, together with everything that it owns."
+	}
+
+	text := "Only you can tell: was " + name + " a node of this cluster, and does the product still need " + state + "? "
 	if name != node.Name {
 		text += "This alias can also mean something else, such as a node pool. "
 	}
-	text += "Go on only if it was a node, and the entry is not needed."
+	text += "Go on only if it was a node, and the " + noun + " is not needed."
 	if wasNode(node, name) {
-		text = "Only you can tell whether the product still needs the entry of this deleted node in " + objects + ". Go on only if it does not."
+		text = "Only you can tell whether the product still needs " + state + ". Go on only if it does not."
 	}
-	return text + " Check that the entry belongs to this cluster: another cluster can have a node of the same name."
+	return text + " Check that the " + noun + " belongs to this cluster: another cluster can have a node of the same name." + consequence
 }
 
 // forTargets returns the sweeps that must name the node: those of locks, and those that remove other unverified items.
@@ -243,23 +288,22 @@ func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Adv
 	for _, item := range node.Items {
 		target := a.Target(item.Target)
 		isGuess := item.IfNode.Verdict == verdict.Remove
-		isUnverifiedLock := isGuess && item.IsLock
 		switch {
-		case !isGuess && item.Class != v1alpha1.Stale:
-		case !target.SweptOnlyByName && !isUnverifiedLock:
+		case !isGuess && item.Class != v1alpha1.Stale && item.Reason != verdict.ControlPlaneLock:
+		case !target.SweptOnlyByName && !item.IsLock:
 			if isGuess {
 				targets.Insert(target.Argument)
 			}
 		case !seen.Has(item.Target):
 			seen.Insert(item.Target)
-			text, byName := release(node, item.Target), []string{a.Sweep(target.Argument, "--node="+name)}
+			byName := []string{a.Sweep(target.Argument, "--node="+name)}
 			switch {
 			case !isGuess:
-				locks = append(locks, Advice{text, []string{a.Sweep(target.Argument, "--node="+cmp.Or(item.NodeName, item.Key))}})
+				locks = append(locks, Advice{release(node, &item, ""), []string{a.Sweep(target.Argument, "--node="+cmp.Or(item.NodeName, item.Key))}})
 			case !item.IsLock:
-				guesses = append(guesses, Advice{text, byName})
+				guesses = append(guesses, Advice{release(node, &item, ""), byName})
 			case signOfLife(node) == "":
-				locks = append(locks, Advice{askAboutHolder(node, name) + text, byName})
+				locks = append(locks, Advice{release(node, &item, askAboutHolder(node, name)), byName})
 			}
 		}
 	}
@@ -269,12 +313,23 @@ func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Adv
 	return locks, guesses
 }
 
+// WhileControlPlaneIsIncomplete continues a sentence that says to leave a lock. It precedes every release, because the next
+// holder of a lock like kured's reboots, and because without agents nothing shows whether a deleted Node was a member.
+const WhileControlPlaneIsIncomplete = "while a member of the control plane has failed or awaits replacement, " +
+	"because the reboot of another member could cost the majority"
+
+// hasLocksInStep reports whether the advice for a Node's locks belongs in its next step. It cannot wait until the Node is deleted,
+// because nothing may then show that it was a member of the control plane, and the lock of a renamed host can look live.
+func hasLocksInStep(node *scan.Node) bool {
+	return node.NextStep != nil && (node.ControlPlane || node.RenamedTo != "")
+}
+
 // forLocksOfDownNode returns the advice for the locks that an existing Node blocks, which no sweep releases. It has no command,
 // because the checks take time, and a command would then release the lock of whichever node holds it.
 func (a *Adviser) forLocksOfDownNode(node *scan.Node) (locks []Advice) {
-	blocksLocks := node.State.IsDown() && slices.ContainsFunc(node.Blocks, func(b stuck.Blocked) bool { return b.Lock })
-	hasRenameStep := node.RenamedTo != "" && node.NextStep != nil // which restores the Node or deletes it
-	if !blocksLocks || hasRenameStep {
+	isRenamed := node.RenamedTo != ""
+	blocksLocks := isRenamed || slices.ContainsFunc(node.Blocks, func(b stuck.Blocked) bool { return b.Lock })
+	if !node.State.IsDown() || !blocksLocks {
 		return nil
 	}
 	for _, item := range node.Items {
@@ -282,22 +337,25 @@ func (a *Adviser) forLocksOfDownNode(node *scan.Node) (locks []Advice) {
 			continue
 		}
 		lock := "the " + item.Lock().String()
+		byHand := "delete that object if it still names " + item.Key
+		if item.Path != "" {
+			entry := cmp.Or(a.Target(item.Target).OnlyKey, "its entry")
+			byHand = "edit that object, and remove " + entry + " from " + item.Path + " if it still names " + item.Key
+		}
 		var text string
 		switch {
+		case isRenamed && !node.MayServeAPI:
+			text = "Under its new name, the machine will never give up its lock. Leave the lock " + WhileControlPlaneIsIncomplete +
+				". Otherwise, once " + node.RenamedTo + " is Ready and needs no further restart, release " + lock + " by hand: " + byHand + "."
 		case node.ControlPlane:
-			text = "Keep " + lock + " until the machine of " + node.Name + " is repaired or replaced. " +
-				"It belongs to the control plane, so the reboot of another member could cost the majority."
+			text = "Keep " + lock + " until the machine of " + node.Name + " is repaired or replaced, " +
+				"because the reboot of another member could cost the control plane its majority."
 		case node.Ready.Reports() || node.AgentRuns:
 			text = "Keep " + lock + ", and repair " + node.Name + ". Its machine is on, so it may still be using the lock."
 		default:
-			byHand := "delete that object if it still names " + item.Key
-			if item.Path != "" {
-				entry := cmp.Or(a.Target(item.Target).OnlyKey, "its entry")
-				byHand = "edit that object, and remove " + entry + " from " + item.Path + " if it still names " + item.Key
-			}
-			text = "If the Node " + node.Name + " is to stay, first rule out that the next holder of the lock would fail in the same way, " +
-				"for example because of a bad update, and check that every Node of the control plane is Ready. " +
-				"Then release " + lock + " by hand: " + byHand + ". Once the machine is back, uncordon " + node.Name + " yourself."
+			text = "Leave the lock " + WhileControlPlaneIsIncomplete + ". Also rule out that its next holder would fail in the same way, " +
+				"for example because of a bad update. Then, if the Node " + node.Name + " is to stay, release " + lock + " by hand: " + byHand +
+				". Once the machine is back, uncordon " + node.Name + " yourself."
 		}
 		locks = append(locks, Advice{Text: text})
 	}
@@ -308,20 +366,27 @@ func askAboutHolder(node *scan.Node, name string) string {
 	if wasNode(node, name) {
 		return ""
 	}
-	return "Only you can tell whether " + name + " was a node of this cluster. If it was not, leave the lock, because someone may have taken it by hand, under a name of their own. " +
-		"If it was, check its machine. "
+	return "Only you can tell whether " + name + " was a node of this cluster. If it was not, someone may have taken the lock by hand, so ask them first. "
 }
 
-// release names all of the node's locks in a target, because one sweep releases them together.
-func release(node *scan.Node, target string) string {
+// release returns the conditions for a sweep of the item's target. It names all of the node's locks there, because one sweep
+// releases them together. doubt is the result of askAboutHolder, or empty.
+func release(node *scan.Node, item *scan.Item, doubt string) string {
+	const ifGone = "A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release "
+	if !item.IsLock {
+		return ifGone + item.RequiredArgument + ":"
+	}
 	var locks []string
-	for _, item := range node.Items {
-		if item.IsLock && item.Target == target {
-			locks = append(locks, "the "+item.Lock().String())
+	for _, other := range node.Items {
+		if other.Target == item.Target {
+			locks = append(locks, "the "+other.Lock().String())
 		}
 	}
-	what := cmp.Or(phrase.List(locks, maxListedNames), target)
-	return "A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release " + what + ":"
+	membership := "That includes " + node.Name + ", if it was a member. "
+	if node.ControlPlane {
+		membership = "That includes " + node.Name + ", which was a member. "
+	}
+	return "Leave the lock " + WhileControlPlaneIsIncomplete + ". " + membership + doubt + ifGone + phrase.List(locks, maxListedNames) + ":"
 }
 
 // forGuesses returns the steps for the locations that discovery has found.

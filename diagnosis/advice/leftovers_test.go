@@ -27,6 +27,7 @@ func TestForLeftovers(t *testing.T) {
 		{name: "agent", node: stuck.Node{AgentRuns: true}, guesses: guess, says: "agent is still running"},
 		{name: "reporting Node", node: stuck.Node{RenamedTo: "well"}, guesses: guess, says: "Node well"},
 		{name: "machine", machine: true, says: "first end the machine"},
+		{name: "machine of a server", node: stuck.Node{ControlPlane: true}, machine: true, says: "etcd itself"},
 		{name: "machine with data", machine: true, storage: []storage.Finding{{Kept: true, Volume: &storage.LocalVolume{Claim: "shop/db"}}}, says: "claim shop/db is only on"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

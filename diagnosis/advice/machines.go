@@ -10,6 +10,7 @@ import (
 const (
 	outOfService    = corev1.TaintNodeOutOfService + "=nodeshutdown:NoExecute"
 	nodeRecoveryURL = "https://github.com/unstale/unstale/blob/main/docs/concepts/node-recovery.md"
+	renamedHostsURL = stuck.HelpURL + "#renamed-hosts"
 )
 
 func untaint(f *facts) *stuck.Step {
@@ -64,7 +65,7 @@ func repairMachine(f *facts) *stuck.Step {
 	}
 	step := &stuck.Step{
 		Action:      stuck.RepairMachine,
-		Instruction: rebooting(f) + "Repair " + f.machine() + ", or power it off.",
+		Instruction: rebooting(f) + f.repairOrStop("Repair "+f.machine(), "power it off."),
 		Expect:      "Its kubelet reports, so the machine is on. " + doNotForce + " Once the machine is off, its Node becomes Unknown, and other steps follow.",
 	}
 	if f.Tainted {
@@ -89,9 +90,8 @@ func keepControlPlane(f *facts) *stuck.Step {
 		step.Expect += " Other steps follow once a majority works and is not terminating."
 		step.HelpURL = stuck.HelpURL + "#control-plane-nodes"
 	case f.RenamedTo != "":
-		renamed := checkRenamedHost(f)
-		step.Action, step.HelpURL = renamed.Action, renamed.HelpURL
-		step.Instruction = renamed.Instruction + " Leave the machine on, and restore its old hostname or repair its kubelet."
+		step.Action, step.HelpURL = stuck.CheckRenamedHost, renamedHostsURL
+		step.Instruction = suspectRename(f) + " Leave the machine on, and restore its old hostname or repair its kubelet." + sharedMember
 		if f.Tainted {
 			step.Instruction += " If it is the same machine, remove the out-of-service taint from " + f.Name + " now."
 		}
@@ -106,7 +106,7 @@ func keepControlPlane(f *facts) *stuck.Step {
 	switch {
 	case f.RenamedTo != "":
 		step.Expect += " Other steps follow once the other machines of the control plane are a working majority. " +
-			"If there are too few of them, plan for an outage before you follow this page:"
+			"If there are too few of them, plan for an outage before you follow the page below."
 	case f.AgentRuns && f.Tainted:
 		step.Expect += " Its unstale agent is still running, so remove the out-of-service taint now."
 	case f.Ready.Reports() && f.Tainted:
@@ -120,24 +120,35 @@ func keepControlPlane(f *facts) *stuck.Step {
 	return step
 }
 
+func suspectRename(f *facts) string {
+	return "Check whether the host was renamed: the Node " + f.RenamedTo + " has the same address and system UUID, and its kubelet reports. " +
+		"If so, the machine is on, and its volumes may be mounted, so do not taint this Node."
+}
+
+const sharedMember = " Both Nodes may stand for one etcd member, so back up etcd before you delete either."
+
 func checkRenamedHost(f *facts) *stuck.Step {
-	step := &stuck.Step{
-		Action: stuck.CheckRenamedHost,
-		Instruction: "Check whether the host was renamed: the Node " + f.RenamedTo + " has the same address and system UUID, and its kubelet reports. " +
-			"If so, the machine is on, and its volumes may be mounted, so do not taint this Node.",
-		Expect: "Either restore the old hostname, which also makes its local volumes usable again, or reboot the machine that now runs as " + f.RenamedTo +
-			", and then delete this Node, " + f.Name + ". If they are different machines, delete the Node " + f.Name + " once its own machine is off.",
-		HelpURL: stuck.HelpURL + "#renamed-hosts",
-	}
-	if f.gone {
+	step := &stuck.Step{Action: stuck.CheckRenamedHost, Instruction: suspectRename(f), HelpURL: renamedHostsURL}
+	switch {
+	case f.gone:
 		step.Instruction = "Check whether the host was renamed: the Node " + f.RenamedTo + " has a matching name or address, and its kubelet reports. " +
 			"If so, the machine is on, and its data is intact, so delete nothing."
 		step.Expect = "Restore the old hostname, or replace each local volume with one that names the new Node. " +
 			"If this was another machine, and it is gone for good, remove by hand what is listed above for " + f.Name + "."
+		return step
+	case len(f.Finalizers) > 0:
+		return releaseRenamedNode(f)
 	}
+
+	step.Expect = f.repairOrStop("Restore the old hostname", "reboot the machine that now runs as "+f.RenamedTo+", and then delete this Node, "+f.Name+".")
 	if f.ControlPlane {
-		step.Instruction += " Both Nodes may stand for one etcd member, so back up etcd and check its members before you delete either."
+		step.Expect += sharedMember
 	}
+	if len(f.LocalVolumes) > 0 {
+		step.Expect += " Its local volumes work only under the old hostname. Copy their data before you delete the Node, " +
+			"because some storage drivers then delete their claims."
+	}
+	step.Expect += " If they are different machines, delete the Node " + f.Name + " once its own machine is off."
 	return step
 }
 
@@ -148,7 +159,7 @@ func registerOrStop(node string) string {
 }
 
 func repairKubelet(f *facts) *stuck.Step {
-	remedy := "Restart the kubelet of " + f.Name + " and check its connection to the API server, or power the machine off."
+	remedy := f.repairOrStop("Restart the kubelet of "+f.Name+" and check its connection to the API server", "power the machine off.")
 	outcome := "Once the machine is off, its agent is reported as missing within a few minutes, and other steps follow."
 	if f.gone {
 		remedy, outcome = registerOrStop(f.Name), "Other steps follow a few minutes after its agent has stopped."
@@ -172,8 +183,8 @@ func checkNetwork(f *facts) *stuck.Step {
 		Action:      stuck.CheckNetwork,
 		Instruction: "Check the network, the power and the control plane: " + f.Outage + ".",
 		Expect: "If these machines are only cut off from the network, their pods are still running. A taint or a deletion would start second copies, " +
-			"which can corrupt their volumes. Once you know that " + f.machine() + " is off, give its Node the taint " + outOfService + ", and other steps follow." +
-			taintScope(f),
+			"which can corrupt their volumes. " + f.majorityCheck() + "Once you know that " + f.machine() + " is off, give its Node the taint " + outOfService +
+			", and other steps follow." + taintScope(f),
 		HelpURL: stuck.HelpURL + "#many-nodes-at-once",
 	}
 }
@@ -186,8 +197,8 @@ func taint(f *facts) *stuck.Step {
 	}
 	step := &stuck.Step{
 		Action: stuck.Taint,
-		Instruction: rebooting(f) + "Bring the machine back, or make sure that it is powered off. If you taint a machine " +
-			"that is still running, its pods will run twice and can corrupt data. Once it is off:",
+		Instruction: rebooting(f) + f.repairOrStop("Bring the machine back", "make sure that it is powered off. ") +
+			"If you taint a machine that is still running, its pods will run twice and can corrupt data. Once it is off:",
 		Args:        []string{"taint", "node", f.Name, outOfService},
 		Expect:      "Kubernetes then frees the pods and their volumes in about 30 seconds. Do not delete the Node yet, because freeing the volumes would then take 7 minutes.",
 		CanLoseData: true,
@@ -213,18 +224,24 @@ func deleteNode(f *facts) *stuck.Step {
 	if f.onlyReturned() {
 		left = returning(&f.Pods[0]) + ". Removing the Node also ends that, and nothing else is left on it."
 	}
+	alternative := " If you have switched it off on purpose, or it awaits repair, annotate it with " + keepSetting + " until it is back. "
+	condition := "If " + f.machine() + " is gone for good"
+	if f.MachineTerminating {
+		alternative = " Its Machine " + f.Machine + " is already terminating, and that normally ends with the deletion of the Node. " +
+			"If it hangs, check the controllers of the Machine and of its provider. "
+		condition = "If they do not finish, and " + f.machine() + " is gone for good"
+	}
 	step := &stuck.Step{
-		Action: stuck.DeleteNode,
-		Instruction: rebooting(f) + left + " If you have switched it off on purpose, or it awaits repair, annotate it with " + keepSetting +
-			" until it is back. If " + f.machine() + " is gone for good",
-		Args:   []string{"delete", "node", f.Name, "--wait=false"},
-		Expect: "What the node leaves behind then becomes stale.",
+		Action:      stuck.DeleteNode,
+		Instruction: rebooting(f) + left + alternative + f.majorityCheck() + condition,
+		Args:        []string{"delete", "node", f.Name, "--wait=false"},
+		Expect:      "What the node leaves behind then becomes stale.",
 	}
 	if f.Machine != "" || f.Karpenter {
 		step.Instruction = nameOnlyCopies(f.OnlyCopies) + step.Instruction
 	}
 	switch {
-	case f.Machine != "":
+	case f.Machine != "" && !f.MachineTerminating:
 		instruction, expect := describeMachineDeletion(f)
 		step.Action, step.Args, step.CanLoseData = stuck.DeleteMachine, nil, true
 		step.Instruction, step.Expect = step.Instruction+instruction, expect
@@ -236,10 +253,13 @@ func deleteNode(f *facts) *stuck.Step {
 	default:
 		step.Instruction += ":"
 	}
+	if f.MachineTerminating {
+		step.Expect += " If a finalizer still holds the Machine, a step for that follows."
+	}
 	if f.Tainted {
 		step.Expect += " If you keep the Node and the machine returns, remove the out-of-service taint."
 	}
-	if !f.HasNodeRecovery && !f.ControlPlane { // node recovery never deletes those
+	if !f.HasNodeRecovery && !f.ControlPlane && !f.MachineTerminating { // node recovery would not delete those
 		step.Expect += " If Nodes die often, node recovery can take these steps for you:"
 		step.HelpURL = nodeRecoveryURL
 	}
@@ -262,7 +282,7 @@ func describeMachineDeletion(f *facts) (instruction, expect string) {
 			fallback = "remove the etcd member of " + f.Name + " if it is still there, and " + fallback
 		}
 	}
-	return instruction + " If that Machine no longer exists, " + fallback,
+	return instruction + " If that Machine is already terminating, check the controllers of its finalizers. If it no longer exists, " + fallback,
 		product + " destroys the machine of a deleted Machine, with the data on its disks, and deletes the Node."
 }
 

@@ -176,12 +176,13 @@ func TestEveryRuleSparesTheControlPlane(t *testing.T) {
 					}
 					isNeeded := (s.ready != "True" || s.terminating) && 2*(plane.othersReady-plane.stopped) <= plane.size
 					isOff := s.ready == "Unknown" && plane.renamed != "w" && (s.taint == byHand || s.taint == byCloud)
-					checkEveryRule(t, *n, isNeeded && !isOff)
+					mayStop := s.ready != "True" || s.terminating
+					checkEveryRule(t, *n, isNeeded && !isOff, mayStop && !isOff)
 					if n.State == stuck.Unknown {
 						renamed := *n
 						renamed.RenamedTo, n.AgentRuns = "new", true
-						checkEveryRule(t, renamed, isNeeded)
-						checkEveryRule(t, *n, isNeeded)
+						checkEveryRule(t, renamed, isNeeded, true)
+						checkEveryRule(t, *n, isNeeded, true)
 					}
 				})
 			}
@@ -190,7 +191,7 @@ func TestEveryRuleSparesTheControlPlane(t *testing.T) {
 }
 
 // checkEveryRule gives a rule that does not apply the worst step instead, so that the result holds whatever its conditions are.
-func checkEveryRule(t *testing.T, n stuck.Node, mustStayOn bool) {
+func checkEveryRule(t *testing.T, n stuck.Node, mustStayOn, mustAskEtcd bool) {
 	f := newFacts(&n, nil, Cluster{Complete: true})
 	worst := &stuck.Step{Action: stuck.DeleteMachine, Instruction: "Power it off."}
 	for i, r := range rules {
@@ -202,6 +203,13 @@ func checkEveryRule(t *testing.T, n stuck.Node, mustStayOn bool) {
 		}
 		if !mustStayOn && strings.Contains(text, "Leave the machine on") {
 			t.Errorf("rule %d keeps a machine that the control plane can do without: %s", i, text)
+		}
+		const askEtcd = "etcd itself must show"
+		if beforeEtcd, _, _ := strings.Cut(text, askEtcd); mustAskEtcd && stopsNode.MatchString(beforeEtcd) {
+			t.Errorf("rule %d can stop a server before the operator has asked etcd: %s", i, text)
+		}
+		if count := strings.Count(text, askEtcd); count > 1 || (count > 0 && !mustAskEtcd) {
+			t.Errorf("rule %d sends the operator to etcd more often than necessary: %s", i, text)
 		}
 		if end := endsMachine.FindStringIndex(text); end != nil && !strings.Contains(text[:end[0]], "/data") {
 			t.Errorf("rule %d ends the machine before it has named its data: %s", i, text)

@@ -3,6 +3,7 @@ package advice
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/storage"
@@ -77,13 +78,13 @@ func firstStep(rules []rule, f *facts) *stuck.Step {
 		case f.mustStayOn() && step.Action != stuck.Untaint: // no requirement, so that a new rule cannot forget it
 			return keepControlPlane(f)
 		case rule.requirement&machineOff != 0 && f.RenamedTo != "":
-			return checkRenamedHost(f)
+			return f.withMajorityCheck(checkRenamedHost(f))
 		case rule.requirement&machineOff != 0 && f.AgentRuns:
-			return repairKubelet(f)
+			return f.withMajorityCheck(repairKubelet(f))
 		case rule.requirement&fullRead != 0 && !f.Complete:
 			return readEverything()
 		default:
-			return step
+			return f.withMajorityCheck(step)
 		}
 	}
 	return nil
@@ -155,12 +156,46 @@ func newFacts(n *stuck.Node, findings []storage.Finding, cluster Cluster) *facts
 	return f
 }
 
-// mustStayOn reports whether the cluster may depend on the machine. The operator or the cloud provider can say with a taint that
-// it is off, unless it shows a sign of life. The taint of node recovery does not say that, because a label can be its only proof.
-func (f *facts) mustStayOn() bool {
+// mayBeOn is false if the operator or the cloud provider has said with a taint that the machine is off, unless it shows a sign
+// of life. The taint of node recovery does not say that, because a label can be its only proof.
+func (f *facts) mayBeOn() bool {
 	isDeclaredOff := f.unknown && (f.TaintedByHand || f.ShutDown)
 	isOn := f.AgentRuns || f.RenamedTo != ""
-	return f.MayServeAPI && (isOn || !isDeclaredOff)
+	return isOn || !isDeclaredOff
+}
+
+// mustStayOn reports whether the count of Nodes shows that the cluster may depend on the machine.
+func (f *facts) mustStayOn() bool { return f.MayServeAPI && f.mayBeOn() }
+
+// majorityCheck returns what the operator must check before stopping the machine, or "" unless the steps for this Node can stop
+// a member of the control plane.
+func (f *facts) majorityCheck() string {
+	isLeaving := f.State.IsDown() || !f.DeletionTime.IsZero()
+	if !f.ControlPlane || !isLeaving || !f.mayBeOn() {
+		return ""
+	}
+	return checkMajority(f.Name)
+}
+
+func checkMajority(node string) string {
+	return node + " is a member of the control plane, so if its machine is on, leave it on until you know that the other members work without it. " +
+		"If the cluster uses etcd, etcd itself must show a healthy majority without this member, because a Ready Node can hide a dead one. "
+}
+
+// withMajorityCheck starts a step with the majority check, unless its rule has found a better place for that.
+func (f *facts) withMajorityCheck(step *stuck.Step) *stuck.Step {
+	if check := f.majorityCheck(); step.Action != stuck.Untaint && !strings.Contains(step.Instruction+step.Expect, check) {
+		step.Instruction = check + step.Instruction
+	}
+	return step
+}
+
+// repairOrStop offers the choice between two clauses, of which the second stops the machine.
+func (f *facts) repairOrStop(repair, stop string) string {
+	if check := f.majorityCheck(); check != "" {
+		return repair + " if you can. " + check + "If that check passes, you can instead " + stop
+	}
+	return repair + ", or " + stop
 }
 
 // machine names the machine in a step that the operator takes by hand, where no command shows which one is meant.

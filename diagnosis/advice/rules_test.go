@@ -204,6 +204,16 @@ func TestNextStep(t *testing.T) {
 		host("w", "Unknown", server, "10.0.0.1", "u")(f)
 		host("new", "True", server, "10.0.0.1", "u")(f)
 	}
+	renamedAndDeleted := func(f *fixture) {
+		applyNode(f, "w", "Unknown", time.Hour, held, "", "addresses: [{type: InternalIP, address: 10.0.0.1}], nodeInfo: {systemUUID: u}")()
+		host("new", "True", "", "10.0.0.1", "u")(f)
+	}
+	etcdNextToTwoServers := func(f *fixture) {
+		const both = `labels: {node-role.kubernetes.io/control-plane: "", node-role.kubernetes.io/etcd: "true"}`
+		host("w", "Unknown", etcd, "10.0.0.1", "")(f)
+		host("x", "True", both, "10.0.0.2", "")(f)
+		host("z", "True", both, "10.0.0.3", "")(f)
+	}
 	sliceFails := func(code int, reason metav1.StatusReason) part {
 		return func(f *fixture) {
 			f.Proxy.SetFault(func(r *http.Request) *apiserver.Fault {
@@ -250,7 +260,10 @@ func TestNextStep(t *testing.T) {
 		{name: "only etcd member", parts: []part{w("Unknown", etcd, ""), others(3, "True", 0, server)}, want: "RepairMachine"},
 		{name: "only server, tainted by node recovery", parts: []part{w("Unknown", server, strings.Replace(outOfService, "nodeshutdown", "unstale", 1))},
 			want: "RepairMachine", says: "overwrite that taint"},
-		{name: "one of three servers", parts: []part{w("Unknown", server, ""), pod(""), others(2, "True", 0, server)}, want: taint},
+		{name: "one of three servers", parts: []part{w("Unknown", server, ""), pod(""), others(2, "True", 0, server)}, want: taint, says: "etcd itself"},
+		{name: "NotReady worker", parts: []part{w("False", "", ""), others(3, "True", 0, server)}, want: "RepairMachine", says: "power it off", omit: "etcd"},
+		{name: "etcd member next to a stopped server", parts: []part{etcdNextToTwoServers, apiServers("10.0.0.3")}, want: "RepairMachine", says: "etcd on x too"},
+		{name: "etcd member next to working servers", parts: []part{etcdNextToTwoServers, apiServers("10.0.0.2", "10.0.0.3")}, want: deleteNode},
 		{name: "only server, tainted", parts: []part{w("Unknown", server, outOfService)}, want: deleteNode},
 		{name: "only server, shut down", parts: []part{w("Unknown", server, shutDown), pod("")}, want: taint},
 		{name: "worker of a silent server", parts: []part{dead, pod(""), others(1, "Unknown", 2*time.Hour, server)}, want: taint},
@@ -284,6 +297,12 @@ func TestNextStep(t *testing.T) {
 
 		{name: "renamed", parts: []part{host("w", "Unknown", "", "10.0.0.1", "u"), host("new", "True", "", "10.0.0.1", "u"), pod("")},
 			want: "CheckRenamedHost", says: "Node new", omit: "etcd"},
+		{name: "renamed with a local volume", parts: []part{host("w", "Unknown", labeled, "10.0.0.1", "u"), host("new", "True", "", "10.0.0.1", "u"), local},
+			want: "CheckRenamedHost", says: "Copy their data"},
+		{name: "renamed and terminating", parts: []part{renamedAndDeleted}, want: remove("node w", "example.com/hold", 0), omit: "end the machine"},
+		{name: "renamed and terminating with a pod", parts: []part{renamedAndDeleted, pod("")}, want: remove("node w", "example.com/hold", 0), says: "has restarted"},
+		{name: "renamed and just deleted", parts: []part{renamedAndDeleted, justDeleted}, want: "Wait", omit: "reboot"},
+		{name: "renamed and terminating, pods unknown", parts: []part{renamedAndDeleted, forbidden("pods")}, want: "ReadEverything"},
 		{name: "renamed server", parts: []part{host("w", "Unknown", etcd, "10.0.0.1", "u"), host("new", "True", etcd, "10.0.0.1", "u")},
 			want: "CheckRenamedHost", says: "etcd"},
 		{name: "one of three servers is renamed", want: "CheckRenamedHost", says: "reboot the machine", omit: "Check the API server",

@@ -136,6 +136,7 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 			return cmp.Or(cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 		})
 		node.addBlocks()
+		node.MachineTerminating = node.isMachineTerminating(result.HungDeletions)
 	}
 	if s.Node == "" {
 		result.BrieflyNotReady = found.BrieflyNotReady
@@ -241,6 +242,7 @@ func (s *search) addSignsOfLife(found *stuck.Result) {
 				names = append(names, finding.Nodes...)
 			}
 			n.AgentRuns = slices.ContainsFunc(names, hasAgent)
+			n.ControlPlane = s.Tracker.Lookup(n.Name).WasControlPlane
 			if i := slices.IndexFunc(names, isReporting); i >= 0 {
 				n.RenamedTo = s.Tracker.Lookup(names[i]).Node
 			} else if ip, err := netip.ParseAddr(n.Name); err == nil {
@@ -315,11 +317,12 @@ func (s *search) searchResources(ctx context.Context) error {
 			return err
 		}
 	}
+	owners := sync.OnceValue(func() *storageOwners { return findStorageOwners(ctx, s.client, s.Resources, s.Namespace) })
 	for i, resource := range resources {
 		if s.Node == "" {
 			s.addGuesses(resource, locations[i])
 		} else {
-			s.addGuessesOfNode(resource, locations[i])
+			s.addGuessesOfNode(resource, locations[i], owners)
 		}
 	}
 	return nil
@@ -380,10 +383,16 @@ func (s *search) addGuesses(resource kube.APIResource, locations []Location) {
 	}
 }
 
-// addGuessesOfNode adds the locations that have exactly the name in Options.Node.
-func (s *search) addGuessesOfNode(resource kube.APIResource, locations []Location) {
+// addGuessesOfNode adds the locations that have exactly the name in Options.Node. It calls owners only for a guess about
+// whole objects.
+func (s *search) addGuessesOfNode(resource kube.APIResource, locations []Location, owners func() *storageOwners) {
 	if o := s.Tracker.Lookup(s.Node); o.Exists() || o.PrefixOf != "" || o.AmbiguousIP {
 		return // the name may be that of an existing Node
+	}
+	for i := range locations {
+		if l := &locations[i]; l.needsStorageCheck() && l.Entries[s.Node] > 0 {
+			l.StorageRisk = owners().risk(resource, l.wantedObjects(resource)...)
+		}
 	}
 	// init generates the targets of all locations at once.
 	spared, others := false, sets.New[string]()
@@ -397,13 +406,15 @@ func (s *search) addGuessesOfNode(resource kube.APIResource, locations []Locatio
 		if entries := location.Entries[s.Node]; entries > 0 {
 			location.Object = onlyObject(location.wanted.allObjects)
 			s.result.PossiblyStale = append(s.result.PossiblyStale, Guess{
-				Resource:   resource.String(),
-				Location:   location.Describe(resource),
-				Names:      []string{s.Node},
-				Entries:    entries,
-				Objects:    location.wantedObjects(resource),
-				OtherNames: len(others),
-				Manual:     location.manualStep(resource, s.Node, spared),
+				Resource:      resource.String(),
+				Location:      location.Describe(resource),
+				Names:         []string{s.Node},
+				Entries:       entries,
+				Objects:       location.wantedObjects(resource),
+				IsWholeObject: location.isObject(),
+				MayOwnStorage: location.StorageRisk != "",
+				OtherNames:    len(others),
+				Manual:        location.manualStep(resource, s.Node, spared),
 			})
 		}
 	}

@@ -2,6 +2,7 @@ package scan
 
 import (
 	"cmp"
+	"path"
 	"slices"
 	"time"
 
@@ -49,6 +50,20 @@ func (t *tally) hungDeletions(now time.Time) (hung []HungDeletion) {
 		}
 	}
 	return hung
+}
+
+// isMachineTerminating is false for a Machine in another cluster. A scan of all nodes finds no mentions of an existing Node, and
+// so knows only of a deletion that hangs.
+func (n *Node) isMachineTerminating(hung []HungDeletion) bool {
+	resource := "machines.cluster.x-k8s.io"
+	if n.OpenShift {
+		resource = "machines.machine.openshift.io"
+	}
+	matches := func(o Object) bool {
+		return o.Terminating && o.Resource == resource && path.Join(o.Namespace, o.Name) == n.Machine
+	}
+	return slices.ContainsFunc(n.Mentions, func(m Mention) bool { return matches(m.Object) }) ||
+		slices.ContainsFunc(hung, func(d HungDeletion) bool { return matches(d.Object) })
 }
 
 // selectDeletions returns the deletions to report, oldest first. For one node, they are those of the objects that mention it.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"sync"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -42,8 +43,10 @@ type FindResult struct {
 // Find lists the Nodes and a resource, and returns the locations that appear to hold node names. It stops early after
 // 64 MiB, or if the resource has too many distinct names. It needs one existing Node fewer than Cluster does, because
 // the user has chosen the resource. It also includes the names that appear to be correct, because a target would cover them.
-// reportOnly lists those of all built-in presets.
-func Find(ctx context.Context, client *kube.Client, resource kube.APIResource, scope Scope, reportOnly []ReportOnly) (FindResult, error) {
+// reportOnly lists those of all built-in presets, and served is the result of kube.Client.PreferredResources.
+func Find(
+	ctx context.Context, client *kube.Client, resource kube.APIResource, scope Scope, reportOnly []ReportOnly, served []kube.APIResource,
+) (FindResult, error) {
 	tracker := liveness.NewTracker(client, nil)
 	nodes, err := ReadNodes(ctx, tracker)
 	if err != nil {
@@ -54,7 +57,14 @@ func Find(ctx context.Context, client *kube.Client, resource kube.APIResource, s
 	if err := scope.each(ctx, client, resource, t.onlyLabels, t.add); err != nil {
 		return FindResult{}, kube.Explain(err)
 	}
-	return FindResult{Locations: t.locations(initQuery), Complete: !t.incomplete}, nil
+	locations := t.locations(initQuery)
+	owners := sync.OnceValue(func() *storageOwners { return findStorageOwners(ctx, client, served, scope.Namespace) })
+	for i := range locations {
+		if l := &locations[i]; l.needsStorageCheck() {
+			l.StorageRisk = owners().risk(resource)
+		}
+	}
+	return FindResult{Locations: locations, Complete: !t.incomplete}, ctx.Err()
 }
 
 var configMaps = corev1.SchemeGroupVersion.WithResource("configmaps")

@@ -30,6 +30,9 @@ type Location struct {
 	Ambiguous bool
 	// Machines is true if the objects appear to represent machines.
 	Machines bool
+	// StorageRisk is set if deleting the objects could delete a claim or a volume, and is a clause that says why. A scan of all
+	// nodes does not check this.
+	StorageRisk string
 	// ReportOnly is set if a preset only reports the location.
 	ReportOnly *ReportOnly
 	// Prefix and Suffix surround the node name in each entry. They are set only if InMetadata is true.
@@ -50,6 +53,9 @@ type Location struct {
 }
 
 func (l *Location) isObject() bool { return l.NodeName != nil }
+
+// needsStorageCheck is false for what a preset only reports, because that has a manual step of its own.
+func (l *Location) needsStorageCheck() bool { return l.isObject() && l.ReportOnly == nil }
 
 // InMetadata reports whether the entries are finalizers, or the keys of annotations or labels.
 func (l *Location) InMetadata() bool { return slices.Contains(patternPaths, l.Path) }
@@ -73,6 +79,8 @@ func (l *Location) Unsupported(resource kube.APIResource) string {
 		if err != nil || len((&document.EntryPath{Path: strings.Split(l.Path, "."), Pattern: pattern}).Validate(nil)) > 0 {
 			return "the " + strings.TrimPrefix(l.Path, "metadata.") + " could be those of any controller"
 		}
+	case l.StorageRisk != "":
+		return l.StorageRisk
 	case l.Machines:
 		return "the objects appear to represent machines, and deleting one ends its machine"
 	case l.isObject():
@@ -109,7 +117,7 @@ func (l *Location) wantedObjects(resource kube.APIResource) (objects []Object) {
 		return strings.Compare(a.String(), b.String())
 	}))
 	for _, key := range keys[:min(len(keys), maxObjects)] {
-		objects = append(objects, Object{Resource: resource.String(), Kind: resource.Kind, Namespace: key.Namespace, Name: key.Name})
+		objects = append(objects, newObject(resource, key.Namespace, key.Name))
 	}
 	return objects
 }
@@ -137,7 +145,7 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 	for _, object := range wanted {
 		objects = append(objects, object.String())
 		switch {
-		case l.ReportOnly != nil || l.Machines || held:
+		case l.ReportOnly != nil || l.StorageRisk != "" || l.Machines || held:
 		case l.isObject():
 			step.Commands = append(step.Commands, object.Kubectl("delete"))
 		case resource.HasStatus && !l.InMetadata():
@@ -150,6 +158,10 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 	switch {
 	case l.ReportOnly != nil:
 		step.Instruction = "For " + list + ", the preset " + l.ReportOnly.Preset + " has a manual step: " + FillManualStep(l.ReportOnly.ManualStep, name, wanted[0].Name)
+		return step
+	case l.StorageRisk != "":
+		step.Instruction = "Do not delete " + list + ", because " + reason + ". Kubernetes deletes an object together with everything that it owns, " +
+			"and nothing restores the data of a volume. If the node " + name + " is gone for good, move or retire the object as its product documents."
 		return step
 	case l.Machines:
 		step.Instruction = "Check the machine of " + list + " at its provider. Delete the object only if that machine is gone or unwanted."

@@ -12,6 +12,7 @@ import (
 	"github.com/unstale/unstale/diagnosis/storage"
 	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/kube"
 )
 
 // Result describes a cluster, or one node of it. Its JSON format is stable.
@@ -29,7 +30,7 @@ type Result struct {
 	v1alpha1.Counts
 	// Targets lists the targets in the order of Options.Targets.
 	Targets []Target `json:"targets"`
-	// Storage lists the storage objects of the nodes above. They are never removed.
+	// Storage lists the storage objects of the nodes above. No target may remove them.
 	Storage []storage.Finding `json:"storage"`
 	// PossiblyStale lists what discovery has found, and the unverified items of targets other than locks, sorted by resource.
 	PossiblyStale []Guess `json:"possiblyStale"`
@@ -116,6 +117,14 @@ type Object struct {
 	Terminating bool `json:"terminating,omitempty"`
 }
 
+// newObject ignores the namespace for a cluster-scoped resource.
+func newObject(resource kube.APIResource, namespace, name string) Object {
+	if !resource.Namespaced {
+		namespace = ""
+	}
+	return Object{Resource: resource.String(), Kind: resource.Kind, Namespace: namespace, Name: name}
+}
+
 // String returns, for example, "Rulesfile falco/base".
 func (o Object) String() string {
 	return o.Kind + " " + cache.NewObjectName(o.Namespace, o.Name).String()
@@ -144,8 +153,8 @@ type Item struct {
 	IfNode verdict.Decision `json:"-"`
 	// Advice says what to do about an item that is kept. Package advice sets it.
 	Advice string `json:"advice,omitempty"`
-	// SweptOnlyByName is true if a sweep skips the target unless the user names it. Package advice sets it.
-	SweptOnlyByName bool `json:"-"`
+	// RequiredArgument is set if a sweep skips the target unless the user passes this name. Package advice sets it.
+	RequiredArgument string `json:"-"`
 	// IsLock is true if the target is a lock.
 	IsLock bool `json:"-"`
 
@@ -198,6 +207,10 @@ type Guess struct {
 	Entries int `json:"entries"`
 	// Objects is set only with Options.Node. It lists the first five objects that have the name.
 	Objects []Object `json:"-"`
+	// IsWholeObject is set only with Options.Node. It is true if removing the name means deleting those objects.
+	IsWholeObject bool `json:"-"`
+	// MayOwnStorage is true if that could delete a claim or a volume. Manual then says to keep the objects.
+	MayOwnStorage bool `json:"-"`
 	// OtherNames is set only with Options.Node. It is the number of other names without a Node that the targets which init generates
 	// for the resource would cover.
 	OtherNames int `json:"otherNames,omitempty"`

@@ -68,11 +68,12 @@ func (c *cluster) markControlPlane(machines []*machine) {
 			}
 		}
 		if slices.ContainsFunc(m.nodes, func(n *Node) bool { return n.runsEtcd }) {
-			etcd[m] = current.runsEtcd
+			// An API server leaves the slice when its own member of etcd dies.
+			etcd[m] = current.runsEtcd && (apiServers[m] || !current.runsAPIServer)
 		}
 	}
 	slices.Sort(unproven)
-	for m := range apiServers {
+	for m := range sets.KeySet(apiServers).Union(sets.KeySet(etcd)) {
 		for _, n := range m.nodes {
 			n.UnprovenServers = unproven
 		}

@@ -121,7 +121,8 @@ type Node struct {
 	// Node has the name, package scan sets both.
 	SelectedBy []Pod `json:"-"`
 
-	// The remaining fields are for package advice. They are zero unless the Node exists.
+	// The remaining fields are for package advice. They are zero unless the Node exists, except that package scan sets
+	// ControlPlane for a deleted Node whose role the agents have recorded.
 
 	Recent        bool   `json:"-"` // Ready changed less than five minutes ago
 	JustDeleted   bool   `json:"-"` // its deletion was requested less than five minutes ago
@@ -133,6 +134,8 @@ type Node struct {
 	Karpenter     bool   `json:"-"` // it has KarpenterFinalizer
 	Machine       string `json:"-"` // its Machine, as NAMESPACE/NAME
 	OpenShift     bool   `json:"-"` // that Machine belongs to OpenShift, and not to Cluster API
+	// MachineTerminating is true if that Machine is known to be terminating. Package scan sets it.
+	MachineTerminating bool `json:"-"`
 	// MayServeAPI is true for a control plane Node that is down or terminating, unless the other working machines are a majority.
 	MayServeAPI bool `json:"-"`
 	// UnprovenServers names the Ready control plane Nodes that do not count toward that majority, because APIServerSlice does not

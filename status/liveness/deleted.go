@@ -16,7 +16,10 @@ const (
 	// maxDeletedNodesBytes bounds the deleted Nodes in a SweepReport, which shares etcd's limit of 1.5 MiB with up to
 	// 5,000 agents. deletedNodeOverhead is the JSON size of an item without its names.
 	maxDeletedNodesBytes = 256 << 10
-	deletedNodeOverhead  = 100
+	deletedNodeOverhead  = 120
+	// reservedBytes is the part of that bound that only control plane Nodes may use, so that the churn of workers does not
+	// displace them while their locks wait for a person.
+	reservedBytes = maxDeletedNodesBytes / 32
 	// maxClockSkew is how far in the future a reported deletion may be. A later one counts as observed just now:
 	// its time could prolong a hold indefinitely, and ignoring it would end the hold.
 	maxClockSkew = 10 * time.Minute
@@ -29,9 +32,14 @@ func (t *Tracker) DeletedNodes() []v1alpha1.DeletedNode {
 	var nodes []v1alpha1.DeletedNode
 	size := 0
 	for _, r := range t.nodes.deletions() {
+		if size > maxDeletedNodesBytes-reservedBytes && !r.controlPlane {
+			continue
+		}
 		// The API stores seconds. Rounding up keeps a hold from ending early.
 		deletionTime := r.deletionTime.Add(time.Second - 1).Truncate(time.Second)
-		node := v1alpha1.DeletedNode{Name: r.names[0], DeletionTime: metav1.NewTime(deletionTime), NodeCount: int64(r.nodeCount), Held: r.held}
+		node := v1alpha1.DeletedNode{
+			Name: r.names[0], DeletionTime: metav1.NewTime(deletionTime), NodeCount: int64(r.nodeCount), Held: r.held, ControlPlane: r.controlPlane,
+		}
 		if len(r.names) > 1 {
 			node.Hostname = slices.Max(r.names[1:]) // all agents must choose the same one
 		}
@@ -60,6 +68,7 @@ func (t *Tracker) AddDeletedNodes(nodes []v1alpha1.DeletedNode) {
 			sleep.Wake(t.changed)
 		}
 		r.held = r.held || node.Held
+		r.controlPlane = r.controlPlane || node.ControlPlane
 		ahead := node.DeletionTime.Sub(now)
 		r.skewed = r.skewed || ahead > time.Second // DeletedNodes rounds up
 		nodeCount := int(min(node.NodeCount, math.MaxInt32))
@@ -84,6 +93,7 @@ func (t *Tracker) Inherit(previous *Tracker, watchedSince time.Time) {
 			continue
 		}
 		r := t.nodes.add(name, old.names[1:]...)
+		r.controlPlane = old.controlPlane
 		t.setLocked(t.nodes, r, old.live)
 		r.epoch, r.deletionTime, r.nodeCount, r.held, r.skewed = 0, old.deletionTime, old.nodeCount, old.held, old.skewed
 	}

@@ -24,6 +24,7 @@ func TestDeletedNodesAreBounded(t *testing.T) {
 			DeletionTime: metav1.NewTime(now.Add(-time.Duration(i) * time.Second)),
 			NodeCount:    5000,
 			Held:         true,
+			ControlPlane: true,
 		})
 	}
 	tracker := NewTracker(nil, nil)
@@ -36,6 +37,24 @@ func TestDeletedNodesAreBounded(t *testing.T) {
 	encoded, err := json.Marshal(got)
 	if size := len(encoded); err != nil || size > maxDeletedNodesBytes || size < maxDeletedNodesBytes/2 {
 		t.Errorf("got %d bytes and error %v, want nearly %d", size, err, maxDeletedNodesBytes)
+	}
+}
+
+func TestChurnDisplacesNoControlPlaneNode(t *testing.T) {
+	now := time.Now()
+	lastWeek := metav1.NewTime(now.AddDate(0, 0, -7))
+	nodes := []v1alpha1.DeletedNode{{Name: "server", DeletionTime: lastWeek, ControlPlane: true}, {Name: "worker", DeletionTime: lastWeek}}
+	for i := range minDeletions {
+		nodes = append(nodes, v1alpha1.DeletedNode{Name: fmt.Sprint("spot-", i), DeletionTime: metav1.NewTime(now)})
+	}
+	tracker := NewTracker(nil, nil)
+	tracker.AddDeletedNodes(nodes)
+	tracker.nodes.prune(now)
+
+	next := NewTracker(nil, nil)
+	next.AddDeletedNodes(tracker.DeletedNodes())
+	if server, worker := next.Lookup("server"), next.Lookup("worker"); !server.WasControlPlane || worker.WasNode {
+		t.Errorf("got %+v and %+v, want only the server to be remembered", server, worker)
 	}
 }
 

@@ -17,7 +17,7 @@ const (
 	// maxNames bounds the names of a record. A kubelet can change its hostname label at will.
 	maxNames = 16
 	// A deletion is forgotten only if it is older than retention, which exceeds the longest grace period of 24 hours,
-	// and is not among the latest minDeletions.
+	// and is not among the latest minDeletions. That of a control plane Node is never forgotten, because its lock must stay.
 	retention    = 25 * time.Hour
 	minDeletions = 5000
 )
@@ -28,6 +28,8 @@ type record struct {
 	names []string
 	live  bool
 	epoch uint64 // of the last event
+	// controlPlane is true if the Node had a control plane or etcd role when it was last seen.
+	controlPlane bool
 
 	deletionTime time.Time
 	nodeCount    int // just before the deletion; 0 if unknown
@@ -163,7 +165,7 @@ func (x *index) deletions() []*record {
 
 func (x *index) prune(now time.Time) {
 	for i, r := range x.deletions() {
-		if i >= minDeletions && now.Sub(r.deletionTime) > retention {
+		if i >= minDeletions && now.Sub(r.deletionTime) > retention && !r.controlPlane {
 			delete(x.records, r.names[0])
 		}
 	}

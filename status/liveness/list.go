@@ -109,7 +109,7 @@ func (t *Tracker) refresh(ctx context.Context) error {
 		}
 		// An event during the list may be newer than the list. It has restarted the grace period in any case.
 		if r = t.nodes.add(node.Name, hostname); r.epoch <= startEpoch {
-			t.setLocked(t.nodes, r, true)
+			t.setNodeLocked(&node, true)
 			t.disputeLocked(node.Name)
 		}
 	}
@@ -221,7 +221,7 @@ func missedNodeError(name string) error {
 	return fmt.Errorf("the Node %s exists, but the watch has not reported it; if this persists, check whether a proxy filters Nodes", name)
 }
 
-// listNodes returns a consistent list of Nodes, reduced to their names and hostname labels. It holds only one page of
+// listNodes returns a consistent list of Nodes, reduced to their names, hostname labels and roles. It holds only one page of
 // their complete metadata at a time, which it passes to visit unless that is nil.
 func listNodes(ctx context.Context, client *kube.Client, visit func(*metav1.PartialObjectMetadata)) (*metav1.PartialObjectMetadataList, error) {
 	list := &metav1.PartialObjectMetadataList{}
@@ -237,10 +237,11 @@ func listNodes(ctx context.Context, client *kube.Client, visit func(*metav1.Part
 			if visit != nil {
 				visit(&page.Items[i])
 			}
-			list.Items = append(list.Items, metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{
-				Name:   node.Name,
-				Labels: map[string]string{corev1.LabelHostname: node.Labels[corev1.LabelHostname]},
-			}})
+			labels := map[string]string{corev1.LabelHostname: node.Labels[corev1.LabelHostname]}
+			if role := kube.ControlPlaneRole(node.Labels); role != "" {
+				labels[role] = node.Labels[role]
+			}
+			list.Items = append(list.Items, metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{Name: node.Name, Labels: labels}})
 		}
 
 		switch page.Continue {

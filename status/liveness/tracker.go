@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/utils/clock"
 
@@ -93,6 +95,8 @@ type Observation struct {
 	// WasNode is true if a Node of exactly this name was deleted. An alias of a deleted Node can also mean something else,
 	// such as its node pool.
 	WasNode bool
+	// WasControlPlane is true if the deleted Node with this name or alias had a control plane or etcd role.
+	WasControlPlane bool
 	// DeletionTime is when the Node with this name or alias was deleted. It is zero if no such Node is known.
 	DeletionTime time.Time
 	// Held is true if a maxStale hold has started since that deletion. See SetHeld.
@@ -135,7 +139,7 @@ func (t *Tracker) Lookup(name string) Observation {
 		}
 	}
 	if node != nil {
-		o.DeletionTime = node.deletionTime
+		o.DeletionTime, o.WasControlPlane = node.deletionTime, node.controlPlane
 		o.Held, o.Skewed = node.held, node.skewed
 		o.Epoch = max(o.Epoch, node.epoch)
 		members = append(members, t.members.find(node.names[0])) // agents are not named after hostname labels
@@ -229,13 +233,20 @@ func (t *Tracker) SetMember(name string, alive bool) {
 	}
 }
 
+// setNodeLocked is like setLocked, and also records what the labels of a Node say.
+func (t *Tracker) setNodeLocked(node *metav1.PartialObjectMetadata, live bool) {
+	r := t.nodes.add(node.Name, node.Labels[corev1.LabelHostname])
+	r.controlPlane = kube.ControlPlaneRole(node.Labels) != ""
+	t.setLocked(t.nodes, r, live)
+}
+
 // setLocked records as the latest event that a Node or member exists, or was deleted just now.
 func (t *Tracker) setLocked(x *index, r *record, live bool) {
 	t.epoch++
 	if r.live {
 		x.live--
 	}
-	*r = record{names: r.names, live: live, epoch: t.epoch}
+	*r = record{names: r.names, live: live, epoch: t.epoch, controlPlane: r.controlPlane}
 	if live {
 		x.live++
 	} else {

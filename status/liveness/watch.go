@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -235,7 +234,7 @@ func (t *Tracker) replaceLocked(nodes []metav1.PartialObjectMetadata) {
 	listed := sets.New[string]()
 	for _, node := range nodes {
 		listed.Insert(node.Name)
-		t.setLocked(t.nodes, t.nodes.add(node.Name, node.Labels[corev1.LabelHostname]), true)
+		t.setNodeLocked(&node, true)
 	}
 	for name, r := range t.nodes.records {
 		if r.live && !listed.Has(name) {
@@ -259,7 +258,7 @@ func (t *Tracker) applyEvent(obj any, live bool) error {
 	if !live || wasEmpty {
 		sleep.Wake(t.changed)
 	}
-	t.setLocked(t.nodes, t.nodes.add(node.Name, node.Labels[corev1.LabelHostname]), live)
+	t.setNodeLocked(node, live)
 	delete(t.disputed, node.Name)
 	return nil
 }

@@ -73,6 +73,8 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 		return v1alpha1.Blocked, keep(verdict.ReportOnly, "the Node is gone, but the target only reports")
 	case now.Before(item.LeaseExpiry):
 		return v1alpha1.Blocked, keep(verdict.LeaseNotExpired, "the Lease expires at "+item.LeaseExpiry.UTC().Format(time.RFC3339))
+	case target.Lock && o.WasControlPlane && len(target.Nodes) == 0: // with Nodes, a sweep drops the items of all other nodes
+		return v1alpha1.Blocked, keep(verdict.ControlPlaneLock, "the Node belonged to the control plane, so only a sweep with --node releases its lock")
 	}
 	return v1alpha1.Stale, verdict.Remove.Because(verdict.NodeNotFound, status.NodeGone)
 }

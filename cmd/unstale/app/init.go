@@ -23,7 +23,8 @@ locations that have them. Its comments list the names without a Node. They are
 only possibly stale: they could be the nodes of another cluster, or history that
 is kept on purpose. The targets are therefore never trusted. Objects that
 represent machines, such as Karpenter's NodeClaims, get no target, because
-deleting one terminates its machine. Neither does what a preset only reports.
+deleting one terminates its machine. Neither do objects of a kind that owns
+claims or volumes, nor what a preset only reports.
 
 For configmaps, only labels are searched. Each target is limited to one label in
 one namespace, because all products share that resource.
@@ -56,7 +57,7 @@ func runInit(cmd *cobra.Command, resourceName string, o *targetOptions, output p
 	if err := checkDiscoverable(resource, o.scope()); err != nil {
 		return err
 	}
-	found, err := scan.Find(cmd.Context(), client, resource, o.scope(), reportOnlyTargets())
+	found, err := scan.Find(cmd.Context(), client, resource, o.scope(), reportOnlyTargets(), api.served)
 	if err != nil {
 		return err
 	}
@@ -73,9 +74,9 @@ func runInit(cmd *cobra.Command, resourceName string, o *targetOptions, output p
 }
 
 func checkDiscoverable(resource kube.APIResource, scope scan.Scope) error {
-	isOffLimits := resource.Group == "" && slices.Contains([]string{"nodes", "pods", "secrets"}, resource.Resource)
+	isOffLimits := resource.Group == "" && slices.Contains([]string{"nodes", "secrets"}, resource.Resource)
 	switch {
-	case isOffLimits || status.IsStorage(resource.GroupResource()):
+	case isOffLimits || status.DeletionRisk(resource.GroupResource()) != "":
 		return usageErrorf("unstale generates no targets for %s, because removing them is not safe", resource)
 	case !scope.Includes(resource):
 		return usageErrorf("%s is cluster-scoped; omit --namespace", resource)

@@ -146,13 +146,13 @@ func (c *cluster) explainKeptLocks(reports []status.TargetReport) (hints []print
 		if len(holders) > 1 {
 			who += " and " + printer.Count(len(holders)-1, "more node")
 		}
-		c.addWarning(fmt.Errorf("%s is kept for %s unless you pass that target to sweep, because its grace period is %s", target.Name, who, target.GracePeriod))
+		c.addWarning(fmt.Errorf("%s is kept for %s unless you pass that target to sweep, because its grace period is %s", argumentFor(target), who, target.GracePeriod))
 		hints = append(hints, c.newHint(reviewLock, "why", holders[0]))
 	}
 	return hints
 }
 
-// warnAbout adds the warnings about maxStale, enforce, paused and --node. skipped has the reports of targets outside the plan.
+// warnAbout adds the warnings about maxStale, locks, enforce, paused and --node. skipped has the reports of targets outside the plan.
 func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 	c.warnings = append(c.warnings, plan.OverLimit...)
 	for _, resource := range slices.Sorted(maps.Keys(c.unserved)) {
@@ -162,6 +162,9 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 	for _, report := range plan.Reports {
 		if report.Stale > 0 && report.Mode != status.Enforce {
 			reported = append(reported, report.Target)
+		}
+		if target := c.target(report.Target); report.Stale > 0 && target.Lock {
+			c.addWarning(fmt.Errorf("leave the lock of %s %s", argumentFor(target), advice.WhileControlPlaneIsIncomplete))
 		}
 	}
 	if paused := pausedReports(c.freshReports()); len(paused) > 0 && !c.cfg.Paused {

@@ -574,7 +574,7 @@ func TestCommandsAgreeAboutALock(t *testing.T) {
 	expectReview("gone-z")
 	f.server.Apply(t, "default", kuredYAML("kured", "default", "gone-b"))
 	expectReview("gone-b")
-	run("why", "gone-b").expect(t, exitOK, "Kept, unless you name kured-lock")
+	run("why", "gone-b").expect(t, exitOK, "Kept, unless you name kured in")
 	f.createReport()
 	f.setDeletedNodes(time.Minute, "gone-b")
 	expectReview("gone-b")

@@ -2,8 +2,11 @@ package app
 
 import (
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/test/framework"
@@ -45,6 +48,75 @@ func TestWhySuggestsOnlySweepsThatSucceed(t *testing.T) {
 		if kept := f.server.Exists(t, crd.GVR(), f.namespace, "of-"+tc.node); kept != (tc.manualStep != "") {
 			t.Errorf("why and the sweep disagree about the object with %s", tc.metadata)
 		}
+	}
+}
+
+// TestNoDeletionOfStorageOwners verifies when why and init offer to delete the object of a lost node.
+func TestNoDeletionOfStorageOwners(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t)) // the walk covers the whole cluster
+	f.configure("")
+	ownedBy := func(apiVersion, kind, name string) string {
+		return fmt.Sprintf("ownerReferences: [{apiVersion: %s, kind: %s, name: %s, uid: u}]", apiVersion, kind, name)
+	}
+	claim := func(namespace, owner string) {
+		f.server.Apply(t, namespace, `{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data, `+owner+`},
+			spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1}}}}`)
+	}
+	configMap := func(name, owner string) string {
+		f.applyLabeled("v1", "ConfigMap", name, owner, "")
+		return ownedBy("v1", "ConfigMap", name)
+	}
+	crd := apiserver.CRD{Group: "owners.example.com", ClusterScoped: true}
+	f.server.Install(t, crd.YAML())
+	widget := func(node string) string {
+		f.applyWidget(crd, "of-"+node, "spec: {nodeName: "+node+"}")
+		return ownedBy(crd.Group+"/v1", "Widget", "of-"+node)
+	}
+	live, lost := widget(f.nodes[0]), widget("lost-1")
+	generate := func(resource string) result { return runCLI(t, "init", resource, "--kubeconfig", f.kubeconfig) }
+	expectOffer := func() {
+		t.Helper()
+		f.run("why", "lost-1").expect(t, exitOK, "unstale init", "everything that it owns").expectAbsent(t, "its entry")
+		generate(crd.Name()).expect(t, exitOK, "\nobjects:", "including claims")
+	}
+	expectRefusal := func(cause string) {
+		t.Helper()
+		f.run("why", "lost-1").expect(t, exitOK, "Next step: Do not delete Widget of-lost-1", cause).expectAbsent(t, "unstale init", "kubectl", "by hand")
+		generate(crd.Name()).expect(t, exitOK, cause).expectAbsent(t, "objects:", "by hand")
+	}
+
+	// The object owns something of a kind that owns a claim, but not that claim. The references also form a cycle.
+	child := configMap("child", lost)
+	claim(f.namespace, configMap("unrelated", ownedBy("v1", "ConfigMap", "unrelated")))
+	expectOffer()
+	f.proxy.SetFault(apiserver.On("LIST namespaces", forbiddenFault("list", "namespaces")))
+	expectOffer()
+	f.proxy.SetFault(apiserver.On("LIST namespaces", apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "down")))
+	expectRefusal("could not be checked")
+	f.proxy.SetFault(nil)
+
+	for _, owner := range []string{lost, live, configMap("grandchild", child)} {
+		claim(f.namespace, owner)
+		expectRefusal("owns PersistentVolumeClaim " + f.namespace + "/data")
+	}
+
+	f.proxy.Reset()
+	f.run().expect(t, exitOK)
+	f.run("why", "lost-2").expect(t, exitOK)
+	framework.Equal(t, len(f.proxy.Matching("LIST namespaces")), 0)
+	claim(f.namespace, ownedBy("v1", "Secret", "bait"))
+	expectOffer()
+	framework.Equal(t, len(f.proxy.Matching("LIST secrets")), 0)
+
+	site := apiserver.Unique("site")
+	f.server.Apply(t, "", "{apiVersion: v1, kind: Namespace, metadata: {name: "+site+", "+lost+"}}")
+	claim(site, "")
+	expectRefusal("owns PersistentVolumeClaim " + site + "/data")
+	f.applyLabeled("v1", "PersistentVolume", "disk", lost, "spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1}, hostPath: {path: /d}}")
+	expectRefusal("owns PersistentVolume disk")
+
+	for _, resource := range []string{"namespaces", "statefulsets"} {
+		framework.Equal(t, generate(resource).expect(t, exitUsage, "no targets").stdout, "")
 	}
 }
 

@@ -219,6 +219,19 @@ func TestWhyDuringIncident(t *testing.T) {
 		why("awaited").expect(t, exitOK, "is paused").expectAbsent(t, "kubectl annotate")
 	})
 
+	t.Run("Machine", func(t *testing.T) {
+		machines := apiserver.CRD{Group: "cluster.x-k8s.io", Plural: "machines", Kind: "Machine"}
+		f.server.Install(t, machines.YAML())
+		nodeWith("annotations: {cluster.x-k8s.io/machine: own, cluster.x-k8s.io/cluster-namespace: "+f.namespace+"}", "managed", "Unknown", 5*time.Hour)
+		for _, name := range []string{"own", "earlier"} {
+			f.applyLabeled("cluster.x-k8s.io/v1", "Machine", name, "finalizers: [example.com/machine]", "status: {nodeRef: {name: managed}}")
+		}
+		f.startDeletion(machines.GVR(), "earlier")
+		framework.Equal(t, step("managed").Action, stuck.DeleteMachine)
+		f.startDeletion(machines.GVR(), "own")
+		why("managed").expect(t, exitOK, "/own is already terminating", "kubectl delete node managed").expectAbsent(t, "delete the Cluster API")
+	})
+
 	t.Run("lock", func(t *testing.T) {
 		f.server.Apply(t, "default", kuredYAML("kured", "default", "locker"))
 		scan := func() result { return runCLI(t, "--kubeconfig", f.kubeconfig).expect(t, exitOK) }
@@ -235,7 +248,7 @@ func TestWhyDuringIncident(t *testing.T) {
 		const release, keep, parked = "release the lock of DaemonSet default/kured by hand", "Keep the lock", `annotations: {unstale.dev/keep: "true"}`
 		why("locker").expect(t, exitOK, "kubectl delete node locker", "More advice follows")
 		nodeWith(parked, "locker", "Unknown", time.Hour)
-		why("locker").expect(t, exitOK, "Next step", "control plane is Ready", release, "weave.works/kured-node-lock", "uncordon").expectAbsent(t, "unstale sweep")
+		why("locker").expect(t, exitOK, "Next step: Leave the lock while a member of the control plane has failed", release, "weave.works/kured-node-lock", "uncordon").expectAbsent(t, "unstale sweep")
 		nodeWith(parked, "locker", "Unknown", time.Second)
 		why("locker", "-o", "wide").expectAbsent(t, release, keep)
 		nodeWith(parked, "locker", "False", time.Hour)
@@ -248,5 +261,48 @@ func TestWhyDuringIncident(t *testing.T) {
 
 		node("locker", "True", time.Hour)
 		scan().expectAbsent(t, "locker")
+
+		// The step itself speaks of the lock if it would be too late once the Node is deleted.
+		f.setReport("ready-0", 0)
+		nodeWith(`labels: {node-role.kubernetes.io/control-plane: ""}`, "locker", "Unknown", time.Hour)
+		why("locker").expect(t, exitOK, keep).expectAbsent(t, release, "become stale")
+		for name, ready := range map[string]string{"locker": "Unknown", "locker.example": "True"} {
+			f.server.Apply(t, "", fmt.Sprintf(`{apiVersion: v1, kind: Node, metadata: {name: %s}, status: {nodeInfo: {systemUUID: u},
+				addresses: [{type: InternalIP, address: 10.0.0.9}], conditions: [{type: Ready, status: %q}]}}`, name, ready))
+		}
+		why("locker").expect(t, exitOK, "delete this Node", "control plane has failed", release)
+		f.server.Delete(t, daemonSets, "default", "kured")
+		why("locker").expect(t, exitOK, "delete this Node").expectAbsent(t, "the lock")
 	})
+}
+
+// TestOnlyItsOwnSweepReleasesTheLockOfAServer has one target with the locks of a server and a worker. Both have other
+// entries too. That of the worker needs --node, so the sweep that the scan suggests names both nodes.
+func TestOnlyItsOwnSweepReleasesTheLockOfAServer(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t))
+	crd := f.installOwnWidgets()
+	f.applyWidget(crd, "slots", "status: {nodes: {gone-a: 1, gone-b: 1}}")
+	f.configure("entries:\n" + f.widgetTarget(crd, "slots", "paths: [{path: status.nodes}], lock: true") + f.policyTarget(""))
+	f.setReport(f.nodes[0], 0)
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
+		`{"status": {"deletedNodes": [{"name": "gone-a", "controlPlane": true, "deletionTime": "2020-01-01T00:00:00Z"}]}}`)
+	holders := func() []string { return statusKeys(f.getWidget(crd, "slots")) }
+	follow := func(r result) {
+		for _, args := range r.expect(t, exitOK).suggestions(t) {
+			if args[0] == "sweep" {
+				runCLI(t, append(args, "--yes")...).expect(t, exitOK)
+			}
+		}
+	}
+	const caution = "while a member of the control plane has failed"
+
+	follow(f.run())
+	f.expectKeys("gone-c n0 n1")
+	f.run("why", "gone-b").expect(t, exitOK, "Next step: Leave the lock "+caution, "if it was a member", "sweep slots --node=gone-b")
+	f.sweep("slots", "--node=gone-b", "--dry-run").expect(t, exitOK, caution).expectAbsent(t, "gone-a")
+	f.sweep("slots").expect(t, exitOK, "ControlPlaneLock")
+	framework.Equal(t, holders(), []string{"gone-a"})
+
+	follow(f.run("why", "gone-a").expect(t, exitOK, "Next step: Leave the lock "+caution, "which was a member"))
+	framework.Equal(t, len(holders()), 0)
 }

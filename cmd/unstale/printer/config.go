@@ -13,6 +13,10 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
+const deletionWarning = `# A target of objects deletes each object together with everything that it owns,
+# including claims and volumes. Neither a sweep nor an agent checks for those.
+`
+
 // GeneratedConfig returns a configuration file for the locations in a resource. Each location gets its own target, so that the
 // user trusts them one by one. listsAllNames is true if the whole resource was searched.
 func GeneratedConfig(resource kube.APIResource, locations []scan.Location, listsAllNames bool) string {
@@ -41,7 +45,7 @@ func GeneratedConfig(resource kube.APIResource, locations []scan.Location, lists
 			skipped.Printf("# No target can cover it: %s.\n", reason)
 			if location.ReportOnly != nil {
 				skipped.Printf("# Its manual step is: %s\n", scan.FillManualStep(location.ReportOnly.ManualStep, "NODE", "NAME"))
-			} else if len(location.PossiblyStale) > 0 && !location.Machines {
+			} else if len(location.PossiblyStale) > 0 && !location.Machines && location.StorageRisk == "" {
 				skipped.Printf("# If the product no longer needs a name, remove it by hand: %s.\n", location.Describe(resource))
 			}
 			skipped.Printf("#\n")
@@ -71,7 +75,7 @@ func GeneratedConfig(resource kube.APIResource, locations []scan.Location, lists
 		targets += "entries:\n" + text
 	}
 	if text := objects.String(); text != "" {
-		targets += "objects:\n" + text
+		targets += deletionWarning + "objects:\n" + text
 	}
 
 	var header Buffer
@@ -109,7 +113,7 @@ func GeneratedConfig(resource kube.APIResource, locations []scan.Location, lists
 	}
 	var examples Buffer
 	if len(locations) == 0 {
-		header.Printf("# No per-node state was recognized. If you know where the node names are,\n# adapt one of the examples below.\n#\n")
+		header.Printf("# No per-node state was recognized. If you know where the node names are,\n# adapt one of the examples below.\n#\n" + deletionWarning + "#\n")
 		examples.Printf("# entries:\n")
 		writeTarget(&examples, "# ", base+"-status")
 		examples.Printf("#   paths: [{path: status.nodes}]\n# objects:\n")

@@ -238,7 +238,9 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 	for _, item := range node.Items {
 		location := strings.TrimSuffix(item.Object.String()+", "+item.Path, ", ")
 		if item.IsLock {
-			if item.IfNode.Verdict == verdict.Remove { // it is listed under Blocks, and the next step says why it stays
+			outlastsNode := item.Reason == verdict.NodeExists && (node.ControlPlane || node.RenamedTo != "")
+			hasOwnStep := item.IfNode.Verdict == verdict.Remove || outlastsNode
+			if hasOwnStep && slices.ContainsFunc(node.Blocks, func(b stuck.Blocked) bool { return b.Lock }) { // the step says why it stays
 				continue
 			}
 			location = item.Lock().String()
@@ -254,8 +256,8 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 		}
 		g := group{fmt.Sprintf("A sweep would keep (%s: %s):", item.Reason, item.Message), item.Advice}
 		switch {
-		case item.Class == v1alpha1.Stale && item.SweptOnlyByName:
-			g.heading = "Kept, unless you name " + item.Target + " in a sweep:"
+		case item.Class == v1alpha1.Stale && item.RequiredArgument != "":
+			g.heading = "Kept, unless you name " + item.RequiredArgument + " in a sweep:"
 		case item.Message == status.NodeGone:
 			g.heading = "A sweep would remove:"
 		case item.Class == v1alpha1.Stale:

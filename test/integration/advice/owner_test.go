@@ -5,6 +5,9 @@ package advice
 import (
 	"errors"
 	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -64,4 +67,48 @@ func TestNodeFeatureFollowsItsPod(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// TestFollowingWhyLosesNoClaim runs every command that why prints for two objects of a lost node. One owns a claim. The other
+// owns a ConfigMap, whose deletion shows that the commands and the garbage collector work.
+func TestFollowingWhyLosesNoClaim(t *testing.T) {
+	c := &cluster{Server: apiserver.Start(t)}
+	t.Setenv("KUBECONFIG", c.Kubeconfig)
+	t.Setenv("KUBECACHEDIR", t.TempDir())
+	c.CreateNodes(t, "worker-1")
+	namespace := c.Namespace(t)
+	shards, caches := apiserver.CRD{Group: "shards.example.com"}, apiserver.CRD{Group: "caches.example.com"}
+	createOwner := func(crd apiserver.CRD) (ownerReferences string) {
+		c.Install(t, crd.YAML())
+		owner := c.Apply(t, namespace, "{apiVersion: "+crd.Group+"/v1, kind: Widget, metadata: {name: third}, spec: {nodeName: worker-3}}")[0]
+		return fmt.Sprintf("ownerReferences: [{apiVersion: %s/v1, kind: Widget, name: third, uid: %s}]", crd.Group, owner.GetUID())
+	}
+	c.Apply(t, namespace, "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data, "+createOwner(shards)+
+		"}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1}}}}")
+	c.Apply(t, namespace, "{apiVersion: v1, kind: ConfigMap, metadata: {name: index, "+createOwner(caches)+"}}")
+	c.startComponent(t, "kube-controller-manager", "--controllers=garbagecollector")
+
+	// The operator approves each sweep. Without a terminal, that takes --yes, and so a configuration that enforces.
+	const operator = `unstale() { case $1 in
+		init) "$UNSTALE" "$@" | sed 's/^enforce: .*/enforce: ["*"]\ngracePeriod: 1s/' ;;
+		sweep) "$UNSTALE" "$@" --yes ;;
+		*) "$UNSTALE" "$@" ;; esac; }; `
+	dir := t.TempDir()
+	run := func(command string) string {
+		cmd := exec.Command("sh", "-c", operator+command)
+		cmd.Dir, cmd.Env = dir, append(os.Environ(), runCLIEnv+"=1", "UNSTALE="+os.Args[0])
+		out, err := cmd.CombinedOutput()
+		t.Logf("$ %s\n%s", command, out)
+		must(t, err)
+		return string(out)
+	}
+	for _, command := range regexp.MustCompile(`(?m)  (unstale|kubectl) .*`).FindAllString(run("unstale why worker-3"), -1) {
+		run(command)
+	}
+
+	configMaps := claims.GroupVersion().WithResource("configmaps")
+	waitFor(t, "the garbage collector to delete the ConfigMap", func() bool { return !c.Exists(t, configMaps, namespace, "index") })
+	if !c.Exists(t, shards.GVR(), namespace, "third") || c.Get(t, claims, namespace, "data").GetDeletionTimestamp() != nil {
+		t.Error("the claim or its owner was deleted")
+	}
 }

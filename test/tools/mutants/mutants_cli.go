@@ -133,4 +133,14 @@ var cliMutants = []mutant{
 		"diagnosis/advice/storage.go", "len(f.Pods)+len(f.attachments) == 0", "len(f.Pods) == 0"},
 	{"a Node is not deleted after a partial read", steps, "TestNextStep/attachments_unknown",
 		"diagnosis/advice/rules.go", "{deleteNode, machineOff | fullRead}", "{deleteNode, machineOff}"},
+
+	// What a removal sets off.
+	{"no deletion is offered for an owner of storage", cli, "TestNoDeletionOfStorageOwners",
+		"diagnosis/scan/location.go", "l.isObject() && l.ReportOnly == nil", "false"},
+	{"no deletion is offered for an indirect owner of storage", cli, "TestNoDeletionOfStorageOwners",
+		"diagnosis/scan/owners.go", "queue = append(queue, owner)", ""},
+	{"no hint releases the lock of a server", cli, "TestOnlyItsOwnSweepReleasesTheLockOfAServer",
+		"diagnosis/advice/hints.go", "&& !item.IsLock ", ""},
+	{"no step stops a server before etcd was asked", steps, "TestEveryRuleSparesTheControlPlane",
+		"diagnosis/advice/rules.go", "return f.withMajorityCheck(step)", "return step"},
 }
