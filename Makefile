@@ -165,7 +165,7 @@ test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt
 	@for version in $(COMPAT_VERSIONS); do \
 		echo "Testing on Kubernetes $$version." >&2; \
 		export K8S=$$version; test/tools/controlplane/build.sh >/dev/null || exit; \
-		$(TEST_ENV) go test -run '^Test(Install|StolenToken|AgentsWork|Pruner|TargetInReportMode)$$' $(TEST_TAGS) $(TEST_FLAGS) ./test/integration/chart || exit; done
+		$(TEST_ENV) go test -run '^(TestInstall|TestStolenToken|TestAgentsWork|TestPruner|TestReportOnlyTarget)$$' $(TEST_TAGS) $(TEST_FLAGS) ./test/integration/chart || exit; done
 
 test-dockerfile: ## Build the Dockerfile with buildah and run the image's binary (requires root)
 	@test/tools/preflight.sh go root buildah
@@ -186,7 +186,7 @@ test-windows: controlplane ## Run the Windows tests under Wine
 	trap 'wineserver --kill || true' EXIT; wineserver --persistent || true; wine cmd /c exit >/dev/null 2>&1 </dev/null; \
 	GOOS=windows go build $$overlay -ldflags "$(LDFLAGS)" -o bin/unstale.exe ./cmd/unstale; \
 	GOOS=windows $$fixed go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestResolveNewPeers|TestStreamFlood' $(ARGS) ./dataplane/hns ./dataplane/npm ./dataplane/scrub ./gossip/...; \
-	GOOS=windows $$fixed go test $$overlay -exec wine -run '^Test(Load|Reload|ValidationAccepts|Kernel(Targets|Tables|Defaults))' $(ARGS) ./agent ./agent/config; \
+	GOOS=windows $$fixed go test $$overlay -exec wine -run '^(TestLoad.*|TestReload.*|TestValidationAccepts.*|TestKernelTargets.*|TestKernelTables.*|TestKernelDefaults)$$' $(ARGS) ./agent ./agent/config; \
 	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" $(CONTROLPLANE) $$fixed go test -count=1 -tags=wine $(ARGS) ./test/integration/windows
 
 test-release: ## Build the release twice for another owner, compare the builds, and install the plugin

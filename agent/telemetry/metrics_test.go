@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -141,7 +142,13 @@ func TestMetrics(t *testing.T) {
 
 	// The metrics reference is generated from the golden file, so that must include every metric in the source code.
 	t.Run("every metric has a sample", func(t *testing.T) {
-		source := framework.ReadFile(t, "metrics.go") + framework.ReadFile(t, "metrics_gossip.go")
+		files, _ := filepath.Glob("../*/metrics*.go") // includes those of package kernel
+		var source string
+		for _, file := range files {
+			if !strings.HasSuffix(file, "_test.go") {
+				source += framework.ReadFile(t, file)
+			}
+		}
 		for _, literal := range regexp.MustCompile(`"unstale_\w+"`).FindAllString(source, -1) {
 			name := strings.Trim(literal, `"`)
 			if len(filterSamples(text, name)) == 0 {

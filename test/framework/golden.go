@@ -37,7 +37,8 @@ func AssertGolden(t testing.TB, file, got string) {
 		}
 	}
 	if want := ReadFile(t, file); got != want {
-		t.Errorf("%s differs (run go test -update to rewrite it): got\n%s\nwant\n%s", file, got, want)
+		t.Errorf("%s differs (run go test -update to rewrite it) (-want +got):\n%s", file,
+			cmp.Diff(strings.Split(want, "\n"), strings.Split(got, "\n")))
 	}
 }
 

@@ -67,7 +67,7 @@ func TestNamedFilesExist(t *testing.T) {
 }
 
 // TestNamedTestsExist verifies that the documents cite only tests and fuzz targets that exist. A citation is a name in
-// backticks.
+// backticks. It does the same for the patterns in scripts and workflows, because go test ignores a name that matches nothing.
 func TestNamedTestsExist(t *testing.T) {
 	var sources strings.Builder
 	for _, path := range findFiles(t, "*_test.go") {
@@ -81,6 +81,18 @@ func TestNamedTestsExist(t *testing.T) {
 			name := match[1]
 			if !strings.Contains(sources.String(), "\nfunc "+name+"(") {
 				t.Errorf("%s names %s, which does not exist", document, name)
+			}
+		}
+	}
+
+	selectedTest := regexp.MustCompile(`(?:['"^|(=]|(?:run|skip) )((?:Test|Fuzz)[A-Z]\w*(?:\.\*)?)`)
+	for _, script := range findFiles(t, "Makefile", "run", "*.sh", "*.yaml") {
+		if strings.HasSuffix(script, ".yaml") && filepath.Base(filepath.Dir(script)) != "workflows" {
+			continue
+		}
+		for _, match := range selectedTest.FindAllStringSubmatch(readFile(t, script), -1) {
+			if !regexp.MustCompile(`\nfunc ` + match[1] + `\(`).MatchString(sources.String()) {
+				t.Errorf("%s selects %s, which matches no test", script, match[1])
 			}
 		}
 	}

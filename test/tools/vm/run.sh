@@ -13,7 +13,7 @@ trap 'exit 1' INT TERM
 flags="$*"
 packages=(./dataplane ./dataplane/{bpfmap,conntrack,ipset,internal/nfnetlink})
 # These stress tests take too long under emulation.
-slow='ConcurrentWriter|NeverMissing|LargeMap'
+slow='TestMapConcurrentWriter|TestConntrackConcurrentWriter|TestIPSetConcurrentWriter|TestNewerEntryIsNeverMissing|TestLargeMap'
 
 # boot ARCH SUITE SKIP runs the tests that do not match SKIP on the kernel of a Debian suite.
 boot() {
