@@ -407,7 +407,9 @@ func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, changed
 	if merged.SweptResources == 0 && !ownsEmptyTarget {
 		return nil, true
 	}
-	merged.AddPathHints(t.Target())
+	if merged.SweptResources == merged.TotalResources { // otherwise, the resources of another owner may have the path
+		merged.AddPathHints(t.Target())
+	}
 	return merged, true
 }
 

@@ -54,7 +54,7 @@ type widget struct {
 	metav1.TypeMeta
 	metav1.ObjectMeta `json:"metadata"`
 	Status            struct {
-		Nodes map[string]int `json:"nodes"`
+		Nodes map[string]int `json:"nodes,omitzero"`
 	} `json:"status"`
 }
 
@@ -106,6 +106,8 @@ type apiServer struct {
 	writes      map[string]int   // patches and deletions of widgets and Nodes, by client
 
 	down bool
+	// hasNoService hides both EndpointSlices.
+	hasNoService bool
 	// deniesNodeWrites is the answer to access reviews. It does not affect the writes themselves.
 	deniesNodeWrites bool
 	// The following hooks are optional.
@@ -366,6 +368,9 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 	case "patch events":
 		return object{"kind": "Event", "apiVersion": "v1"}, nil
 	case "list endpointslices":
+		if s.hasNoService {
+			return list([]object{}), nil
+		}
 		return list([]object{
 			{"addressType": "IPv4", "endpoints": s.firstSlice},
 			{"addressType": "IPv4", "endpoints": slices.Collect(maps.Values(s.endpoints))},

@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // TestRandomizedReport verifies that the SweepReport converges within minutes after any sequence of agent, network and
@@ -281,5 +282,26 @@ func TestLostResponseCountsOnce(t *testing.T) {
 		f.expectCleanup()          // removes one entry from each widget
 		f.advance(2 * time.Minute) // the count reaches the SweepReport
 		f.expect(f.hasRemoved(len(f.widgets)))
+	})
+}
+
+// TestOnlyASoleOwnerDoubtsAPath has one resource with the target's path, so that one of two owners sees none.
+func TestOnlyASoleOwnerDoubtsAPath(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		agents := f.startCluster(2)
+		expectDoubt := func(want bool) {
+			f.Helper()
+			f.advance(6 * time.Minute)
+			framework.Equal(f, strings.Contains(f.report.Status.Target("widgets").Message, "is the path right"), want)
+		}
+		for _, name := range sortedKeys(f.widgets)[1:] {
+			f.widgets[name].Status.Nodes = nil
+		}
+		expectDoubt(false)
+		framework.Equal(f, len(f.owners()), 2)
+
+		f.stopCleanly(agents[1])
+		f.widgets["widget-0"].Status.Nodes = nil
+		expectDoubt(true)
 	})
 }
