@@ -233,9 +233,10 @@ func (a *Agent) start(ctx context.Context, stages *shutdownStages) error {
 	return nil
 }
 
+// getOwnNode has the ordinary timeout of a request. With the short one of GetMetadata, a datastore that stalls for seconds
+// would make every owner ineligible, and so restart all grace periods.
 func (a *Agent) getOwnNode(ctx context.Context) error {
-	_, err := a.client.GetMetadata(ctx, kube.Ref{Resource: kube.Nodes, Name: a.opts.Node})
-	return err
+	return a.client.Get(ctx, kube.Ref{Resource: kube.Nodes, Name: a.opts.Node}, &struct{}{})
 }
 
 // buildComponents creates the components that outlive a configuration reload, without starting them. They read the

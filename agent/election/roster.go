@@ -63,7 +63,7 @@ func (r *Roster) missingAgents(members []*gossip.Member) (missing sets.Set[strin
 	return missing, 2*len(missing) > len(r.Expected)
 }
 
-// ServiceRoster returns a RosterFunc that reads the EndpointSlices of the agents' Service.
+// ServiceRoster returns a RosterFunc that reads the EndpointSlices of the agents' Service, and fails if there are none.
 func ServiceRoster(client *kube.Client, service types.NamespacedName) RosterFunc {
 	return func(ctx context.Context) (Roster, error) {
 		roster := Roster{Endpoints: sets.New[Endpoint](), Expected: sets.New[string](), NotServing: sets.New[string]()}
@@ -172,22 +172,30 @@ func ServicePeers(
 		return append(serving, others...), err
 	}
 
-	if len(seenFamilies) == 0 {
-		return nil, fmt.Errorf("the Service %s has no EndpointSlices; check that it exists and selects the agents' pods", service)
-	}
 	return nil, fmt.Errorf(
 		"the Service %s has %s endpoints, but this agent gossips over %s; set gossip.advertiseAddress or the Service's ipFamilies",
 		service, sets.List(seenFamilies)[0], family)
 }
 
 // eachSlice uses the client's page size if pageSize is 0. fn can return kube.ErrStop to end the list early.
+//
+// A Service without any slice is an error, because even one without pods has an empty slice. New agents find no peers then,
+// so the absence of a member says nothing about its machine.
 func eachSlice(
 	ctx context.Context, client *kube.Client, service types.NamespacedName, pageSize int64, fn func(*discoveryv1.EndpointSlice) error,
 ) error {
 	ref := kube.Ref{Resource: endpointSlices, Namespace: service.Namespace}
 	opts := metav1.ListOptions{LabelSelector: discoveryv1.LabelServiceName + "=" + service.Name, Limit: pageSize}
-	if err := kube.Each(ctx, client, ref, opts, fn); err != nil {
+	hasSlice := false
+	err := kube.Each(ctx, client, ref, opts, func(slice *discoveryv1.EndpointSlice) error {
+		hasSlice = true
+		return fn(slice)
+	})
+	if err != nil {
 		return fmt.Errorf("read the EndpointSlices of Service %s: %w", service, kube.Explain(err))
+	}
+	if !hasSlice {
+		return fmt.Errorf("the Service %s has no EndpointSlices; check that it exists and selects the agents' pods", service)
 	}
 	return nil
 }

@@ -95,7 +95,7 @@ func (t *Tracker) LoadAndVisit(ctx context.Context, visit func(*metav1.PartialOb
 
 // ProbeNodeWatch returns an error if the client cannot list and watch Nodes. It reads at most one Node.
 func ProbeNodeWatch(ctx context.Context, client *kube.Client) error {
-	ctx, cancel := context.WithTimeout(kube.WithoutLogging(ctx), deadline.Of(kube.CheckTimeout))
+	ctx, cancel := context.WithTimeout(kube.WithoutLogging(ctx), client.Timeout())
 	defer cancel()
 	nodes := client.Metadata.Resource(kube.Nodes)
 	list, err := nodes.List(ctx, metav1.ListOptions{Limit: 1})

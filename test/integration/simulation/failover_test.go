@@ -64,3 +64,20 @@ func TestOwnerCrashesDuringRemoval(t *testing.T) {
 		})
 	}
 }
+
+// TestStallsRestartNoGracePeriod has a datastore that stalls several times within each grace period.
+func TestStallsRestartNoGracePeriod(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "gracePeriod: 10m"
+		f.usePeers(rankedNodes(2)...)
+		f.startCluster(2)
+		f.addStaleEntries("deleted")
+		f.advance(time.Minute)
+		for range 4 {
+			end := time.Now().Add(30 * time.Second)
+			f.inject = func(request) fault { return fault{delay: max(time.Until(end), 0)} }
+			f.advance(127 * time.Second) // out of step with the checks
+		}
+		f.eventually(2*time.Minute, f.hasNoEntries("deleted"))
+	})
+}
