@@ -7,6 +7,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
@@ -19,16 +20,12 @@ const recoveryDelay = 10 * time.Second
 
 // runRecoveryWhilePruner runs node recovery whenever this agent is the elected pruner, until ctx is done.
 func (a *Agent) runRecoveryWhilePruner(ctx context.Context, cfg *appliedConfig) {
-	// Subscribe before being elected, so that the changes include the departure of the previous pruner.
-	memberChanges := a.cluster.Subscribe()
-	defer memberChanges.Close()
-
 	isPruner := func(state *election.State) bool { return state.IsPruner }
-	a.elector.RunWhile(ctx, isPruner, func(ctx context.Context) { a.runRecovery(ctx, cfg, memberChanges) })
+	a.elector.RunWhile(ctx, isPruner, func(ctx context.Context) { a.runRecovery(ctx, cfg) })
 }
 
 // runRecovery runs for one term. A new pruner inherits only status.recovery in the SweepReport, and no observations.
-func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChanges *gossip.Subscription) {
+func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig) {
 	nodeChanged := make(chan struct{}, 1)
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -41,9 +38,16 @@ func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChang
 	}
 	defer a.setTargetStatus(v1alpha1.RecoveryTarget, nil)
 
+	memberChanges := a.cluster.Subscribe()
+	defer memberChanges.Close()
+
 	opts := cfg.RecoveryOptions(a.opts.UserAgent)
 	opts.Self = a.opts.Node
 	opts.History = a.history
+	opts.IsPaused = func() bool { // several taints fit between two polls of the reloader
+		latest, err := config.Load(a.opts.ConfigFile)
+		return err != nil || latest.Paused
+	}
 	opts.Members = recoveryMembers{Cluster: a.cluster, changes: memberChanges}
 	recovery := noderecovery.New(opts, a.client, a.auditLog.Named("recovery"))
 

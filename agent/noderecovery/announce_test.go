@@ -6,9 +6,11 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -38,6 +40,55 @@ func TestActionsAreAnnounced(t *testing.T) {
 	framework.Equal(t, f.nodeExists("dead"), true)
 	framework.Equal(t, upcoming(f.reconcileUntil(func() bool { return !f.nodeExists("dead") })), nil)
 	framework.Equal(t, upcoming(f.advance(10*time.Minute)), nil)
+}
+
+// TestRackIsAnnounced fails three times as many Nodes as the pruner can watch. The machines of most are deleted.
+func TestRackIsAnnounced(t *testing.T) {
+	f := newFixture(t)
+	machines := apiserver.CRD{Group: apiserver.Unique("rack") + ".example.com", ClusterScoped: true}
+	f.server.Install(t, machines.YAML())
+	createMachine := func(name string) {
+		f.applyf("", "{apiVersion: %s/v1, kind: Widget, metadata: {name: %s}, spec: {providerID: 'x://%[2]s'}}", machines.Group, name)
+	}
+	f.options.Infrastructure = []InfrastructureSource{{Resource: machines.GVR(), ProviderID: document.FieldPath{"spec", "providerID"}}}
+	f.options.Policy.MaxUnhealthy, f.options.Policy.TaintAfter, f.options.Policy.PruneAfter = 100, 8*time.Minute, 0
+	f.restart()
+	var rack []string
+	for i := range 3 * maxWatched {
+		name := fmt.Sprintf("rack-%02d", i)
+		rack = append(rack, name)
+		f.createFailedNode(name)
+		f.mergePatch(apiserver.Nodes, name, `{"spec": {"providerID": "x://`+name+`"}}`)
+		createMachine(name)
+	}
+	announced := func(report status.TargetReport) []string {
+		names := sets.New[string]()
+		for _, action := range report.Upcoming {
+			names.Insert(action.Node)
+		}
+		return sets.List(names)
+	}
+
+	// The first run checks every Node, so that a first turn can already lead to an action.
+	framework.Equal(t, len(announced(f.advance(0))), 0)
+	framework.Equal(t, len(f.proxy.Matching("GET leases.coordination.k8s.io")), len(rack))
+
+	deleted := rack[:v1alpha1.MaxUpcoming-1] // leaves room for a wrong announcement
+	for _, name := range deleted {
+		f.server.Delete(t, machines.GVR(), "", name)
+	}
+	f.advance(3*time.Minute + 30*time.Second)
+	for range 4 {
+		framework.Equal(t, announced(f.advance(time.Minute)), deleted)
+	}
+
+	// Just before the taints are due, all but one of the last results become wrong.
+	for _, name := range deleted[1:] {
+		createMachine(name)
+	}
+	framework.Equal(t, len(announced(f.advance(4*time.Minute))), 0)
+	framework.Equal(t, f.taintsOf(deleted[0]), ownTaintString)
+	framework.Equal(t, len(f.proxy.Matching("PATCH nodes")), 1)
 }
 
 // setPause sets the annotation that pauses node recovery to a JSON value. null removes it.

@@ -29,17 +29,23 @@ type action struct {
 	evidence Evidence
 }
 
-// applyActions revalidates and applies the actions in order, and records each outcome in the report. It stops once the
-// Node list is too old to act on.
+// applyActions revalidates and applies the actions in order, and records each outcome in the report. Once the Node list is too
+// old to act on, it only announces the remaining ones.
 func (r *run) applyActions(ctx context.Context, actions []action) {
-	for _, a := range actions {
+	for i, a := range actions {
 		if ctx.Err() != nil {
 			return
 		}
 		if r.Now().Sub(r.startTime) > maxEvidenceAge {
-			r.report.AddMessage(status.Unavailable,
-				"evaluating Nodes took too long; the remaining actions are deferred to the next list")
-			return
+			// The pings of a full batch take about that long, so it is a failure only if no action had its chance.
+			state := status.OK
+			if i == 0 {
+				state = status.Unavailable
+			}
+			r.report.AddMessage(state, "evaluating Nodes took too long; the remaining actions are deferred to the next list")
+			r.announce(&a.evidence.Node, upcomingActions(a.evidence, a.decision))
+			r.ListSoon()
+			continue
 		}
 
 		d, valid := r.revalidateAction(ctx, a)
@@ -56,14 +62,12 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 			r.announce(&a.evidence.Node, upcoming)
 		}
 
-		// List again soon after a write, because another action may follow. Also do so after a conflict, but only if no
-		// turn of the Node has ended yet, because an admission policy may reject the write forever.
-		name := r.nodes[a.index].Name
-		if applied || (d.Reason == verdict.Modified && r.observations.lastTurn(name).IsZero()) {
+		// List again soon after a write, because another action may follow, and after a conflict.
+		if applied || d.Reason == verdict.Modified {
 			r.ListSoon()
 		}
 		if !applied && d.Reason != RateLimited { // a rate-limited Node only has to wait
-			r.endTurn(name)
+			r.endTurn(r.nodes[a.index].Name)
 		}
 	}
 }
@@ -75,12 +79,20 @@ func (r *run) announce(node *NodeView, actions []v1alpha1.UpcomingAction) {
 	if !node.hasTaint(corev1.TaintNodeUnschedulable) {
 		r.report.UnplannedActions += len(actions)
 	}
+	// Not every run repeats a denied action, because of the turns and the prune interval. The target must not look OK in between.
+	if o := r.observations.byNode[node.Name]; o != nil && len(actions) > 0 && actions[0].Action == string(o.deniedAction) {
+		r.addError(o.denial)
+	}
 }
 
 // revalidateAction reads the Node again, and repeats the decision. Before a taint or deletion, it also pings the Node's
-// agent and reads the Lease again. If the action must not proceed, it returns the reason and false.
+// agent, and reads the Lease and the pause again. If the action must not proceed, it returns the reason and false.
 func (r *run) revalidateAction(ctx context.Context, a action) (result Decision, ok bool) {
 	name := r.nodes[a.index].Name
+	// The ping of a dead machine takes seconds, so skip it if an earlier action has found the pause or started the prune interval.
+	if latest := r.decideAgain(a); latest.Verdict == Refuse {
+		return latest, false
+	}
 	mustBeDown := a.decision.Verdict != Untaint
 	if mustBeDown && r.Members != nil && r.Members.Ping(ctx, name) {
 		r.observations.observeAlive(name, r.Now())
@@ -106,16 +118,20 @@ func (r *run) revalidateAction(ctx context.Context, a action) (result Decision, 
 			r.addError(err)
 			return notApplied(err), false
 		}
+		r.readPause(ctx)
 	}
-	e := r.cachedEvidence(a.index) // includes the effects of earlier actions, such as a new prune interval
-	e.Lease = r.observations.leaseState(name, r.Now())
-	e.Infrastructure = a.evidence.Infrastructure
-	e.InfrastructureMessage = a.evidence.InfrastructureMessage
-	e.Volumes, e.LocalClaims = a.evidence.Volumes, a.evidence.LocalClaims
-	if latest := Decide(e); latest.Verdict != a.decision.Verdict {
+	if latest := r.decideAgain(a); latest.Verdict != a.decision.Verdict {
 		return latest, false
 	}
 	return a.decision, true
+}
+
+// decideAgain repeats the decision for an action with what the run has learned since. It sends no requests.
+func (r *run) decideAgain(a action) Decision {
+	e := r.cachedEvidence(a.index)
+	e.Lease = r.observations.leaseState(e.Node.Name, r.Now())
+	e.MachineEvidence = a.evidence.MachineEvidence
+	return Decide(e)
 }
 
 // applyDecision logs d, and then writes the Node. If that fails, it returns the reason and false.
@@ -151,6 +167,7 @@ func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (re
 		Node:     node.Name,
 		Object:   status.ObjectRef{Version: kube.Nodes.Version, Resource: kube.Nodes.Resource, Name: node.Name, UID: types.UID(node.UID)},
 	})
+	r.observations.observeDenial(node.Name, "", nil)
 	switch {
 	case err == nil:
 		log.Info("node action applied", zap.String("verdict", string(d.Verdict)))
@@ -161,12 +178,22 @@ func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (re
 	case kube.IsNotFound(err):
 		return alreadyDeleted, false
 	case apierrors.IsConflict(err) || apierrors.IsInvalid(err):
-		log.Info("node action rejected by a precondition or admission policy", zap.Error(err))
-		return newDecision(verdict.Keep, verdict.Modified,
-			"not applied, because the Node was modified or an admission policy rejected the request; will retry: %v", err), false
+		// A failed precondition has the same codes as a denial by a policy or a webhook. If the Node is unchanged, it was a denial.
+		switch current, getErr := getNode(ctx, r.client, node.Name); {
+		case kube.IsNotFound(getErr):
+			return alreadyDeleted, false
+		case getErr != nil:
+			err = getErr
+		case current.ResourceVersion != node.ResourceVersion:
+			log.Info("node action rejected by a precondition", zap.Error(err))
+			return newDecision(verdict.Keep, verdict.Modified, "not applied, because the Node was modified; will retry"), false
+		}
 	}
 	log.Warn("node action failed", zap.Error(err))
 	r.addError(err)
+	if kube.IsDenied(err) {
+		r.observations.observeDenial(node.Name, d.Verdict, err)
+	}
 	return notApplied(err), false
 }
 

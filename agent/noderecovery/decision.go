@@ -94,17 +94,22 @@ type Evidence struct {
 	// whenever the Node's agent or kubelet is seen running.
 	Observed time.Duration
 
-	Lease                 LeaseState
+	MachineEvidence
+	Lease            LeaseState
+	LeaseError       string    // set if the Lease could not be read
+	ReportError      string    // set if the SweepReport could not be read or written
+	Paused           string    // reason for pausing; empty if not paused
+	LastDeletionTime time.Time // when any pruner last deleted a Node
+	Counts           ClusterCounts
+}
+
+// MachineEvidence is what the requests for a Node's infrastructure and volumes have shown.
+type MachineEvidence struct {
 	Infrastructure        InfrastructureState
-	InfrastructureMessage string    // explains Infrastructure
-	Volumes               []string  // names of the Node's VolumeAttachments
-	LocalClaims           []string  // claims that are bound to a volume which only this Node can use, as NAMESPACE/NAME
-	LeaseError            string    // set if the Lease could not be read
-	VolumesError          string    // set if VolumeAttachments or PersistentVolumes could not be listed
-	ReportError           string    // set if the SweepReport could not be read or written
-	Paused                string    // reason for pausing; empty if not paused
-	LastDeletionTime      time.Time // when any pruner last deleted a Node
-	Counts                ClusterCounts
+	InfrastructureMessage string   // explains Infrastructure
+	Volumes               []string // names of the Node's VolumeAttachments
+	LocalClaims           []string // claims that are bound to a volume which only this Node can use, as NAMESPACE/NAME
+	VolumesError          string   // set if VolumeAttachments or PersistentVolumes could not be listed
 }
 
 // readyAge returns how long the Ready condition has had its status. The result never exceeds e.Observed, so that clock

@@ -39,11 +39,10 @@ func (r *run) cachedEvidence(i int) Evidence {
 	return e
 }
 
-// gatherEvidence adds the Lease, the infrastructure and the volumes to cachedEvidence. To limit the load, it sends
-// requests only for a watched Node or, in a dry run, if the responses can lead to an action.
+// gatherEvidence adds the Lease, the infrastructure and the volumes to cachedEvidence. To limit the load, it sends requests only
+// for a watched Node, once for each new candidate or, in a dry run, if the responses can lead to an action.
 func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence {
 	e := r.cachedEvidence(i)
-	node := &r.nodes[i]
 	if r.dryRun {
 		e.Lease = LeaseIdle // a dry run does not wait for renewals, and only verifies that the Lease is readable
 		permissive := e
@@ -51,10 +50,28 @@ func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence 
 		if v := Decide(permissive).Verdict; v != Taint && v != Prune {
 			return e
 		}
-	} else if !watched {
-		return e
+		return r.checkCandidate(ctx, e)
 	}
 
+	// Thousands of new candidates must leave time for the actions, so some of them may have to wait for the next run. A minority
+	// would discard its results anyway.
+	mayCheckMore := r.Now().Sub(r.startTime) < maxEvidenceAge/3 && !e.Counts.inMinority()
+	switch observed := r.observations.byNode[e.Node.Name]; {
+	case observed != nil && (watched || (observed.lastCheck == nil && mayCheckMore)):
+		e = r.checkCandidate(ctx, e)
+		observed.lastCheck = new(e.MachineEvidence)
+	case observed != nil && observed.lastCheck != nil:
+		// This is good enough for an announcement. It allows no action, because the Lease stays pending.
+		e.MachineEvidence = *observed.lastCheck
+	default:
+		e.Infrastructure = InfrastructureUnknown
+	}
+	return e
+}
+
+// checkCandidate sends the requests of gatherEvidence.
+func (r *run) checkCandidate(ctx context.Context, e Evidence) Evidence {
+	node := &e.Node
 	if err := r.pollLease(ctx, node.Name); err != nil {
 		e.Lease = LeaseUnknown
 		e.LeaseError = err.Error()

@@ -1,9 +1,12 @@
 package noderecovery
 
 import (
+	"maps"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+
+	"github.com/unstale/unstale/api/verdict"
 )
 
 // observations tracks how long each Node has been observed in its current state. It performs no I/O. Callers pass times
@@ -19,6 +22,11 @@ type observation struct {
 	readyObservedAt time.Time // first observation of ready, or when the agent or kubelet was last seen running
 	// lastTurn is when the Node's last turn among the watched Nodes ended, or zero if none has.
 	lastTurn time.Time
+	// lastCheck is nil until the Node has been checked as a candidate.
+	lastCheck *MachineEvidence
+	// deniedAction and denial are set if the last write to the Node was denied.
+	deniedAction verdict.Verdict
+	denial       error
 
 	leaseVersion string    // UID and resourceVersion; empty before the first read
 	leaseSince   time.Time // first observation of this version
@@ -51,6 +59,20 @@ func (o *observation) matchesReady(n *NodeView) bool {
 }
 
 func (o *observations) reset() { o.byNode = nil }
+
+// resetFailed forgets the Nodes that are not Ready, and reports whether there were any.
+func (o *observations) resetFailed() bool {
+	before := len(o.byNode)
+	maps.DeleteFunc(o.byNode, func(_ string, node *observation) bool { return node.ready != corev1.ConditionTrue })
+	return len(o.byNode) < before
+}
+
+// observeDenial records why an action was denied, or with zero values, that the last one was not.
+func (o *observations) observeDenial(name string, action verdict.Verdict, err error) {
+	if node := o.byNode[name]; node != nil {
+		node.deniedAction, node.denial = action, err
+	}
+}
 
 // observeAlive records that the Node's agent or kubelet is running. If the Node is not Ready, this restarts the wait
 // before a taint or deletion. A machine can keep running for hours after its kubelet fails, and those hours must not

@@ -158,6 +158,18 @@ func TestOutageRestartsThreshold(t *testing.T) {
 	}
 }
 
+func TestMinorityRemovesTaints(t *testing.T) {
+	f := newFixture(t)
+	f.enableTaintWithoutPrune()
+	f.createFailedNode("dead")
+	f.setTaints("worker-0", ownTaintJSON)
+	f.members.partitioned = true
+	f.expectDecision(f.advance(4*time.Minute), "dead", "Refuse/InsufficientMembers")
+	if taints := f.taintsOf("worker-0") + f.taintsOf("dead"); taints != "" {
+		t.Errorf("got the taints %q, want none", taints)
+	}
+}
+
 // TestObservations verifies which events restart a Node's observed time. It also verifies when the Node's Lease counts
 // as pending, changed or idle. The first argument of each helper is the current time, in seconds since the start.
 func TestObservations(t *testing.T) {

@@ -59,6 +59,8 @@ type Options struct {
 	Machines func() (*kube.Client, error)
 	// Infrastructure lists resources, other than Cluster API Machines, that show whether a Node's machine exists.
 	Infrastructure []InfrastructureSource
+	// IsPaused optionally reports a pause by configuration. It is called just before each taint and deletion.
+	IsPaused func() bool
 	// History optionally lists each action. Its failures stop none.
 	History status.History
 }
@@ -195,8 +197,8 @@ func (r *Recovery) Plan(ctx context.Context) status.TargetReport {
 	return (&run{Recovery: r, dryRun: true}).reconcileNodes(ctx)
 }
 
-// observeMembers counts the Ready Nodes that have a live agent, and discards all observations if they are a minority.
-// Without Members, it assumes that all have one.
+// observeMembers counts the Ready Nodes that have a live agent. Without Members, it assumes that all have one. If they are a
+// minority, it restarts the waits of the failed Nodes. Those of Ready Nodes go on, because removing a taint does not depend on gossip.
 func (r *Recovery) observeMembers() {
 	counts := &r.summary.counts
 	counts.ReadyMembers = 0
@@ -205,7 +207,8 @@ func (r *Recovery) observeMembers() {
 			counts.ReadyMembers++
 		}
 	}
-	if counts.inMinority() {
-		r.resetObservations("too few agents are reachable")
+	if counts.inMinority() && r.observations.resetFailed() && len(r.watched) > 0 {
+		r.log.Info("too few agents are reachable; restarting the thresholds of failed Nodes")
+		r.scheduleListBy(r.Now().Add(settlePeriod)) // only a list starts the waits again
 	}
 }

@@ -609,6 +609,54 @@ func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 	}
 }
 
+// TestDenialIsReported verifies that the target is Forbidden from a denial until the action succeeds, whatever the code of the
+// denial is. That includes the runs in which the prune interval prevents another attempt.
+func TestDenialIsReported(t *testing.T) {
+	for _, class := range []string{"PATCH nodes", "DELETE nodes"} {
+		for code, reason := range map[int]metav1.StatusReason{409: metav1.StatusReasonConflict, 422: metav1.StatusReasonInvalid} {
+			t.Run(fmt.Sprint(class, " ", code), func(t *testing.T) {
+				f := newFixture(t)
+				f.enableTaintAndPruneAfter(3 * time.Minute)
+				f.createFailedNode("dead")
+				f.proxy.SetFault(apiserver.On(class, apiserver.StatusFault(code, reason, "ask the platform team")))
+				if report := f.advance(7 * time.Minute); report.State != status.Forbidden || !strings.Contains(report.Message, "platform team") {
+					t.Errorf("want Forbidden with the cause, got %s", describeDecision(report, "dead"))
+				}
+
+				f.proxy.SetFault(nil)
+				f.expirePruneInterval()
+				if report := f.advance(3 * time.Minute); report.State != status.OK || f.nodeExists("dead") {
+					t.Errorf("want OK and a deletion, got %s", describeDecision(report, "dead"))
+				}
+			})
+		}
+	}
+}
+
+// TestNoPingForARefusedAction verifies that a batch ends at once when it finds the pause, or has started the prune interval.
+func TestNoPingForARefusedAction(t *testing.T) {
+	for _, pauses := range []bool{true, false} {
+		t.Run(fmt.Sprint("pauses=", pauses), func(t *testing.T) {
+			f := newFixture(t)
+			if pauses {
+				f.enableTaintWithoutPrune()
+			}
+			for i := range 3 {
+				f.createFailedNode(fmt.Sprint("dead-", i))
+			}
+			pings := 0
+			f.members.onPing = func() {
+				if pings++; pauses {
+					f.setPause(`""`)
+				}
+			}
+			if f.advance(11 * time.Minute); pings != 1 {
+				t.Errorf("got %d pings, want 1", pings)
+			}
+		})
+	}
+}
+
 // TestListTriggers verifies which events bring the next list forward.
 func TestListTriggers(t *testing.T) {
 	f := newFixture(t)
@@ -760,7 +808,7 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 	f.proxy.SetFault(apiserver.On("PATCH nodes", rejection))
 	f.advance(3 * time.Minute)
 	f.proxy.Reset()
-	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/Modified", "denied by policy")
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/Unconfirmed", "denied by policy")
 	// The write is retried once a minute.
 	if n := len(f.proxy.Matching("LIST nodes")); n > 6 || appliedActions() != "" {
 		t.Errorf("got %d Node lists and actions %q, want at most 6 lists and no action", n, appliedActions())

@@ -40,6 +40,16 @@ func (r *Recovery) readState(ctx context.Context) (v1alpha1.RecoveryStatus, erro
 	return state, nil
 }
 
+// readPause updates r.paused just before a write, because a batch of actions can take a minute. A failure sets r.stateError.
+func (r *run) readPause(ctx context.Context) {
+	if _, err := r.readState(ctx); err != nil {
+		r.setStateError(ctx, err)
+	}
+	if r.IsPaused != nil && r.IsPaused() {
+		r.paused = "the configuration file is paused or invalid"
+	}
+}
+
 // syncState reads the state if refresh is true or the last read or write failed. It then updates the high-water mark,
 // which rises at once, but drops only after no Node has needed recovery for stablePeriod.
 func (r *run) syncState(ctx context.Context, refresh, stable bool) {

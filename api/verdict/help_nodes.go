@@ -72,8 +72,8 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "Paused", Verdict: "Refuse",
-			Meaning: "The SweepReport has the annotation `unstale.dev/node-recovery-paused`.",
-			Advice:  "To resume, remove it.",
+			Meaning: "The SweepReport has the annotation `unstale.dev/node-recovery-paused`, or the configuration has just been paused.",
+			Advice:  "To resume, remove the annotation, or `paused: true`.",
 		},
 		{
 			Name: "MachineExists", Verdict: "Refuse",
@@ -112,11 +112,11 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "Modified", Verdict: "Keep",
-			Meaning: "The Node changed after the decision, or an admission policy rejected the action. The pruner decides again.",
+			Meaning: "The Node changed after the decision. The pruner decides again.",
 		},
 		{
 			Name: "Unconfirmed", Verdict: "Keep",
-			Meaning: "The action failed.",
+			Meaning: "The action failed, or an admission policy or a webhook denied it.",
 			Advice:  "Resolve the error in the message. The pruner retries automatically.",
 		},
 	},

@@ -143,13 +143,24 @@ func TestNodeRecovery(t *testing.T) {
 	})
 }
 
-// failRack starts a pruner with the given actions, and then fails three times as many Nodes as it can watch.
+// pingTime is how long the ping of a silent machine takes.
+const pingTime = 3 * time.Second
+
+// failRack starts a pruner with the given actions, and then fails three times as many Nodes as it can watch. Each has been a gossip
+// member, and its machine is now silent, so each ping takes its full time.
 func (f *fixture) failRack(actions string) (rack []string) {
 	f.extraConfig = "nodeRecovery: {confirm: Label, maxUnhealthy: 100%, " + actions + "}"
 	f.setOptions = setPrunerRole
 	rack = numbered("rack", 60)
 	f.setReady(corev1.ConditionTrue, "pruner")
 	f.start(time.Hour, "pruner")
+	for _, name := range rack {
+		member := f.join(name, nil)
+		f.advance(5 * time.Second)
+		f.unlocked(func() { _ = member.Leave(time.Second) }) // detecting 60 failures would take a lone pruner minutes
+		f.unlocked(member.Close)
+	}
+	f.network.Partition(rack...)
 	f.advance(time.Minute)
 	f.setReady(corev1.ConditionUnknown, rack...)
 	return rack
@@ -184,6 +195,9 @@ func TestRackIsRecovered(t *testing.T) {
 				rack := f.failRack("taint: {after: 2m}, " + test.prune)
 				start := time.Now()
 				f.eventually(taintAfter+maxDelay, f.areRecovered(rack...))
+				if time.Since(start) < taintAfter+time.Duration(len(rack))*pingTime {
+					f.Fatalf("the rack was tainted after %s, so some pings were too fast", time.Since(start))
+				}
 				f.Logf("the rack was tainted after %s", time.Since(start))
 
 				start = time.Now()
@@ -203,6 +217,64 @@ func TestRackIsRecovered(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestPauseStopsABatch pauses node recovery during a ping, when no write is in flight, and then resumes it. It does so three times,
+// because the reloader can notice a file by chance.
+func TestPauseStopsABatch(t *testing.T) {
+	skipUnderRace(t)
+	for name, pause := range map[string]func(*fixture){
+		"annotation":    func(f *fixture) { f.report.Annotations = map[string]string{v1alpha1.PausedAnnotation: "true"} },
+		"configuration": func(f *fixture) { f.writeConfig("pruner", "paused: true\n"+f.extraConfig) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				rack := f.failRack("taint: {after: 2m}")
+				for taints := 1; taints <= 3; taints++ {
+					f.eventually(5*time.Minute, f.hasRequests("patch nodes", taints))
+					pause(f)
+					f.consistently(2*time.Minute, f.hasRequests("patch nodes", taints))
+
+					clear(f.requests)
+					f.report.Annotations = nil
+					f.writeConfig("pruner", f.extraConfig)
+				}
+				f.eventually(7*time.Minute, f.areRecovered(rack...))
+			})
+		})
+	}
+}
+
+// TestSlowBatchIsNoFailure has requests that make a full batch of taints outlast its list of Nodes.
+func TestSlowBatchIsNoFailure(t *testing.T) {
+	skipUnderRace(t)
+	runScenario(t, func(f *fixture) {
+		rack := f.failRack("taint: {after: 2m}")
+		f.injectOn("patch nodes", fault{delay: time.Second})
+		f.consistently(8*time.Minute, f.isReady)
+		f.expect(f.areRecovered(rack...))
+	})
+}
+
+// TestMissingServiceStopsRecovery starts an agent that can find no peers, on a node whose kubelet then hangs.
+func TestMissingServiceStopsRecovery(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.extraConfig = "nodeRecovery: {confirm: Label, taint: {after: 30s}}"
+		f.setOptions = setPrunerRole
+		f.setReady(corev1.ConditionTrue, "pruner", "worker")
+		f.start(time.Hour, "pruner", "worker")
+		f.eventually(2*time.Minute, f.isReady)
+
+		f.hasNoService = true
+		f.start(0, "late")
+		f.setReady(corev1.ConditionUnknown, "late")
+		f.consistently(5*time.Minute, f.hasNoWritesBy("pruner"))
+		f.expect(f.hasState(v1alpha1.NoEligibleAgents))
+
+		f.hasNoService = false
+		f.consistently(5*time.Minute, f.hasNoWritesBy("pruner"))
+		f.expect(f.isReady, f.listsAgents())
+	})
 }
 
 // TestRenewalBetweenTurns renews each Lease once, shortly before the wait would end. Two thirds of the Nodes are not watched then.
