@@ -60,7 +60,14 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 		return unverified(maybeShortened)
 	case !seenExactly && !target.Trusted && !named:
 		return unverified(neverSeen)
+	}
+	return classifyDeleted(target, item, o, now)
+}
 
+// classifyDeleted continues classify for an item whose name is that of a deleted Node.
+func classifyDeleted(target *status.Target, item *status.Item, o liveness.Observation, now time.Time) (v1alpha1.Class, verdict.Decision) {
+	keep := verdict.Keep.Because
+	switch {
 	case item.Protection.Verdict != "":
 		return v1alpha1.Blocked, item.Protection
 	case o.Member && now.Sub(o.DeletionTime) < target.GracePeriod:
