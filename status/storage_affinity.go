@@ -1,6 +1,8 @@
 package status
 
 import (
+	"regexp"
+	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -81,8 +83,28 @@ func (x *NodeIndex) Exists(name string) bool {
 // knownNodeKeys, or if the label's value is always the name of the labeled Node. A zone or region never qualifies, even
 // if it is named after its only node.
 func (x *NodeIndex) identifiesNode(key string) bool {
-	isZoneOrRegion := strings.HasSuffix(key, "zone") || strings.HasSuffix(key, "region")
-	return knownNodeKeys.Has(key) || (x.holdsName[key] && !isZoneOrRegion)
+	return knownNodeKeys.Has(key) || (x.holdsName[key] && !isZoneOrRegion(key))
+}
+
+func isZoneOrRegion(key string) bool {
+	return strings.HasSuffix(key, "zone") || strings.HasSuffix(key, "region")
+}
+
+// nodeIDKey matches the keys under which storage drivers publish their own ID of a node, such as openebs.io/nodeid.
+var nodeIDKey = regexp.MustCompile(`(?i)node[-_]?(id|name)?$`)
+
+// namesOneNode reports whether a requirement names one existing Node, whatever its key holds on the others. Matching only one
+// Node is not enough, because a node pool can have a single Node too.
+func (x *NodeIndex) namesOneNode(r corev1.NodeSelectorRequirement) bool {
+	if r.Operator != corev1.NodeSelectorOpIn || len(r.Values) != 1 || isZoneOrRegion(r.Key) {
+		return false
+	}
+	value := r.Values[0]
+	nodes := x.byLabel[label{key: r.Key, value: value}]
+	if len(nodes) != 1 {
+		return false
+	}
+	return value == nodes[0].Name || value == nodes[0].Labels[corev1.LabelHostname] || nodeIDKey.MatchString(r.Key)
 }
 
 // Lookup returns the Nodes that have a label. A Node that merely lacks the label must not appear deleted, so Lookup
@@ -121,7 +143,11 @@ func (x *NodeIndex) NodesOf(affinity *corev1.NodeSelector) sets.Set[string] {
 	for _, term := range affinity.NodeSelectorTerms {
 		key, values := x.PinnedNodes(&term)
 		if len(values) == 0 {
-			return nil
+			i := slices.IndexFunc(term.MatchExpressions, x.namesOneNode)
+			if i < 0 {
+				return nil
+			}
+			key, values = term.MatchExpressions[i].Key, term.MatchExpressions[i].Values
 		}
 		for _, value := range values {
 			for _, n := range x.Lookup(key, value) {

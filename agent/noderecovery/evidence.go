@@ -56,15 +56,16 @@ func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence 
 	// Thousands of new candidates must leave time for the actions, so some of them may have to wait for the next run. A minority
 	// would discard its results anyway.
 	mayCheckMore := r.Now().Sub(r.startTime) < maxEvidenceAge/3 && !e.Counts.inMinority()
-	switch observed := r.observations.byNode[e.Node.Name]; {
-	case observed != nil && (watched || (observed.lastCheck == nil && mayCheckMore)):
+	observed := r.observations.byNode[e.Node.Name]
+	e.Infrastructure = InfrastructureUnknown // announces nothing without a check
+	switch {
+	case observed == nil: // an outage during this run has restarted all waits
+	case watched || (observed.lastCheck == nil && mayCheckMore):
 		e = r.checkCandidate(ctx, e)
 		observed.lastCheck = new(e.MachineEvidence)
-	case observed != nil && observed.lastCheck != nil:
+	case observed.lastCheck != nil:
 		// This is good enough for an announcement. It allows no action, because the Lease stays pending.
 		e.MachineEvidence = *observed.lastCheck
-	default:
-		e.Infrastructure = InfrastructureUnknown
 	}
 	return e
 }

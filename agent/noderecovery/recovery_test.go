@@ -506,8 +506,14 @@ func TestPaused(t *testing.T) {
 		t.Fatal("the Node was deleted while paused")
 	}
 
-	// Recovery is resumed.
+	// Recovery is paused even later, while the pruner records the deletion.
 	f.members.onPing = nil
+	resume()
+	lastMoment := &apiserver.Fault{Before: func(*http.Request) { pause("the last moment") }}
+	f.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status", lastMoment).Times(1))
+	f.expectDecision(f.advance(maxInterval), "dead", "Refuse/Paused", "the last moment")
+
+	// Recovery is resumed.
 	resume()
 	f.advance(maxInterval)
 	if f.nodeExists("dead") {

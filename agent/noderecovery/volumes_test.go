@@ -21,6 +21,9 @@ func TestLocalVolumeKeepsItsNode(t *testing.T) {
 	}{
 		"hostname":            {"Bound", corev1.LabelHostname, "host", true},
 		"label of a driver":   {"Bound", driverKey, "dead", true},
+		"hostname in a label": {"Bound", "example.com/server", "host", true},
+		"ID of a driver":      {"Bound", "example.com/nodeid", "i-17", true},
+		"only Node of a pool": {"Bound", "example.com/nodepool", "db", false},
 		"deleted replica":     {"Bound", driverKey, "dead, gone", true},
 		"existing replica":    {"Bound", driverKey, "dead, worker-0", false},
 		"another Node":        {"Bound", driverKey, "worker-0", false},
@@ -30,7 +33,8 @@ func TestLocalVolumeKeepsItsNode(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			f.enableTaintAndPruneAfter(4 * time.Minute)
-			f.createNode("dead", corev1.ConditionUnknown, time.Hour, optInLabel, corev1.LabelHostname+"=host", driverKey+"=dead", corev1.LabelTopologyZone+"=a")
+			f.createNode("dead", corev1.ConditionUnknown, time.Hour, optInLabel, corev1.LabelHostname+"=host", driverKey+"=dead", corev1.LabelTopologyZone+"=a",
+				"example.com/server=host", "example.com/nodeid=i-17", "example.com/nodepool=db")
 			volume := apiserver.Unique("volume")
 			f.applyf("", `{apiVersion: v1, kind: PersistentVolume, metadata: {name: %s}, status: {phase: %s}, spec: {
 				accessModes: [ReadWriteOnce], capacity: {storage: 1}, local: {path: /d}, claimRef: {namespace: shop, name: data},
