@@ -112,7 +112,7 @@ func releaseRenamedNode(f *facts) *stuck.Step {
 		step.Expect = "The old Node disappears with its last finalizer."
 	}
 	// The controller does not know of the rename, so its cleanup can still end the machine or delete its claims.
-	step.Instruction = "The machine seems to run as " + f.RenamedTo + " now, which has the same address and system UUID, so only its old Node must go. " +
+	step.Instruction = "The machine seems to run as " + f.RenamedTo + " now, which has the same address and system UUID. Its old Node is already terminating. " +
 		f.majorityCheck() + nameOnlyCopies(f.OnlyCopies) + step.Instruction
 	step.HelpURL = renamedHostsURL
 	return step

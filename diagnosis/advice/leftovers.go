@@ -345,7 +345,7 @@ func (a *Adviser) forLocksOfDownNode(node *scan.Node) (locks []Advice) {
 		var text string
 		switch {
 		case isRenamed && !node.MayServeAPI:
-			text = "Under its new name, the machine will never give up its lock. Leave the lock " + WhileControlPlaneIsIncomplete +
+			text = "Unless the hostname is restored, the machine will never give up its lock. Leave the lock " + WhileControlPlaneIsIncomplete +
 				". Otherwise, once " + node.RenamedTo + " is Ready and needs no further restart, release " + lock + " by hand: " + byHand + "."
 		case node.ControlPlane:
 			text = "Keep " + lock + " until the machine of " + node.Name + " is repaired or replaced, " +
@@ -382,9 +382,9 @@ func release(node *scan.Node, item *scan.Item, doubt string) string {
 			locks = append(locks, "the "+other.Lock().String())
 		}
 	}
-	membership := "That includes " + node.Name + ", if it was a member. "
+	membership := "If " + node.Name + " was a member, replace it first. "
 	if node.ControlPlane {
-		membership = "That includes " + node.Name + ", which was a member. "
+		membership = node.Name + " was a member, so replace it first. "
 	}
 	return "Leave the lock " + WhileControlPlaneIsIncomplete + ". " + membership + doubt + ifGone + phrase.List(locks, maxListedNames) + ":"
 }

@@ -144,6 +144,9 @@ func checkRenamedHost(f *facts) *stuck.Step {
 	if f.ControlPlane {
 		step.Expect += sharedMember
 	}
+	if f.Karpenter {
+		step.Expect += " Karpenter would destroy the machine and its disks along with this Node, so delete it only if you can do without " + f.RenamedTo + " too."
+	}
 	if len(f.LocalVolumes) > 0 {
 		step.Expect += " Its local volumes work only under the old hostname. Copy their data before you delete the Node, " +
 			"because some storage drivers then delete their claims."

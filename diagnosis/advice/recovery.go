@@ -15,6 +15,8 @@ type Announcement struct {
 	Actions []v1alpha1.UpcomingAction `json:"actions,omitempty"`
 	// Incomplete is true if the report may have left out further actions, which are due later.
 	Incomplete bool `json:"incomplete,omitempty"`
+	// Denied is true if a request of the pruner is being denied, which can prevent the actions.
+	Denied bool `json:"denied,omitempty"`
 	// PauseCommand is the shell command that pauses node recovery. It is empty if that is paused already.
 	PauseCommand string `json:"pauseCommand,omitempty"`
 }
@@ -26,6 +28,7 @@ func Announce(report *v1alpha1.SweepReport, kubectl func(args []string) string) 
 		return nil
 	}
 	a := &Announcement{Report: report.Name, Actions: slices.Clone(target.Upcoming), Incomplete: len(target.Upcoming) >= v1alpha1.MaxUpcoming}
+	a.Denied = target.State == v1alpha1.Forbidden
 	if _, isPaused := report.Annotations[v1alpha1.PausedAnnotation]; !isPaused {
 		a.PauseCommand = kubectl([]string{"annotate", "sweepreport", report.Name, v1alpha1.PausedAnnotation + "=true"})
 	}

@@ -184,7 +184,7 @@ func checkMajority(node string) string {
 
 // withMajorityCheck starts a step with the majority check, unless its rule has found a better place for that.
 func (f *facts) withMajorityCheck(step *stuck.Step) *stuck.Step {
-	if check := f.majorityCheck(); step.Action != stuck.Untaint && !strings.Contains(step.Instruction+step.Expect, check) {
+	if check := f.majorityCheck(); check != "" && step.Action != stuck.Untaint && !strings.Contains(step.Instruction+step.Expect, check) {
 		step.Instruction = check + step.Instruction
 	}
 	return step

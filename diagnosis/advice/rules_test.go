@@ -299,6 +299,8 @@ func TestNextStep(t *testing.T) {
 			want: "CheckRenamedHost", says: "Node new", omit: "etcd"},
 		{name: "renamed with a local volume", parts: []part{host("w", "Unknown", labeled, "10.0.0.1", "u"), host("new", "True", "", "10.0.0.1", "u"), local},
 			want: "CheckRenamedHost", says: "Copy their data"},
+		{name: "renamed with Karpenter", want: "CheckRenamedHost", says: "Karpenter would destroy",
+			parts: []part{host("w", "Unknown", "finalizers: ["+stuck.KarpenterFinalizer+"]", "10.0.0.1", "u"), host("new", "True", "", "10.0.0.1", "u")}},
 		{name: "renamed and terminating", parts: []part{renamedAndDeleted}, want: remove("node w", "example.com/hold", 0), omit: "end the machine"},
 		{name: "renamed and terminating with a pod", parts: []part{renamedAndDeleted, pod("")}, want: remove("node w", "example.com/hold", 0), says: "has restarted"},
 		{name: "renamed and just deleted", parts: []part{renamedAndDeleted, justDeleted}, want: "Wait", omit: "reboot"},

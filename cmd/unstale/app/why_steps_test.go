@@ -195,7 +195,7 @@ func TestWhyDuringIncident(t *testing.T) {
 
 		report(0, v1alpha1.UpcomingAction{Node: "ready-1", Action: "Prune"}, taint)
 		status().expect(t, exitOK, announced...).expect(t, exitOK, "ready-1 will be deleted at any moment")
-		why("awaited").expect(t, exitOK, announced...).expectAbsent(t, "ready-1", advertisement)
+		why("awaited").expect(t, exitOK, announced...).expectAbsent(t, "ready-1", "denied", advertisement)
 		why("ignored").expectAbsent(t, "Node recovery", advertisement)
 		why("ready-1").expectAbsent(t, "Node recovery") // it has returned
 
@@ -208,6 +208,10 @@ func TestWhyDuringIncident(t *testing.T) {
 		why("awaited").expect(t, exitOK, "awaited will be tainted", "may be affected")
 		report(0, append(others[1:], taint, v1alpha1.UpcomingAction{Node: "awaited", Action: "Prune", DueTime: due})...)
 		why("awaited").expect(t, exitOK, "awaited will be tainted", "awaited will be deleted in").expectAbsent(t, "may be affected")
+
+		denied := v1alpha1.Result{State: v1alpha1.Forbidden, Upcoming: []v1alpha1.UpcomingAction{{Node: "awaited", Action: "Taint"}}}
+		f.setReport("well-1", 0, v1alpha1.TargetStatus{Name: v1alpha1.RecoveryTarget, Result: denied})
+		why("awaited").expect(t, exitOK, "denied").expectAbsent(t, "at any moment")
 
 		report(time.Hour, taint)
 		status().expectAbsent(t, "Node recovery")
@@ -298,11 +302,11 @@ func TestOnlyItsOwnSweepReleasesTheLockOfAServer(t *testing.T) {
 
 	follow(f.run())
 	f.expectKeys("gone-c n0 n1")
-	f.run("why", "gone-b").expect(t, exitOK, "Next step: Leave the lock "+caution, "if it was a member", "sweep slots --node=gone-b")
+	f.run("why", "gone-b").expect(t, exitOK, "Next step: Leave the lock "+caution, "If gone-b was a member", "sweep slots --node=gone-b")
 	f.sweep("slots", "--node=gone-b", "--dry-run").expect(t, exitOK, caution).expectAbsent(t, "gone-a")
 	f.sweep("slots").expect(t, exitOK, "ControlPlaneLock")
 	framework.Equal(t, holders(), []string{"gone-a"})
 
-	follow(f.run("why", "gone-a").expect(t, exitOK, "Next step: Leave the lock "+caution, "which was a member"))
+	follow(f.run("why", "gone-a").expect(t, exitOK, "Next step: Leave the lock "+caution, "gone-a was a member, so"))
 	framework.Equal(t, len(holders()), 0)
 }

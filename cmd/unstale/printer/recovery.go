@@ -21,12 +21,17 @@ func writeAnnouncement(out *Buffer, a *advice.Announcement, now time.Time) {
 		due := "at any moment"
 		if left := action.DueTime.Sub(now); left >= time.Second {
 			due = "in " + duration.HumanDuration(left) + ", at " + action.DueTime.UTC().Format("15:04:05 MST")
+		} else if a.Denied {
+			due = "as soon as the cluster allows it"
 		}
 		verb := "deleted"
 		if action.Action == string(noderecovery.Taint) {
 			verb = "tainted"
 		}
 		lines = append(lines, "Node "+Quote(action.Node)+" will be "+verb+" "+due+".")
+	}
+	if a.Denied {
+		lines = append(lines, `A request of the pruner was denied. The message of nodeRecovery in "unstale status" says why.`)
 	}
 	if a.Incomplete {
 		lines = append(lines, "Any Unknown Node may be affected, because the report lists only the actions that are due first.")
