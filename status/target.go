@@ -75,8 +75,8 @@ type Target struct {
 	ClearOnStop bool `json:"clearOnStop,omitempty"`
 
 	// Lock declares that each entry or object is a lock, which other nodes wait for. A scan then reports it as blocked if
-	// its node is down, or if no Node has the name of its holder. The lock of a deleted control plane Node is
-	// removed only by a sweep that names the node.
+	// its node is down, or if no Node has the name of its holder. If a Node was seen to be deleted with a control
+	// plane role, only a sweep that names the node removes its lock.
 	Lock bool `json:"lock,omitempty"`
 
 	// Objects is nil for a target of entries.
@@ -88,7 +88,8 @@ type Target struct {
 	// Mode defaults to Report. In a file, the top-level fields enforce and paused decide it.
 	Mode Mode `json:"-"`
 	// Nodes, unless empty, limits a plan to the items of these nodes, their aliases and their truncated names. An
-	// untrusted target loses only items with exactly these names. MaxStale still applies to the items of all nodes.
+	// untrusted target loses only items with exactly these names. MaxStale still applies to the items of all nodes. It also allows
+	// the release of a lock that one of them holds as a deleted control plane Node.
 	Nodes []string `json:"-"`
 	// FromPreset marks a built-in target. If its paths match nothing, the product has written nothing yet.
 	FromPreset bool `json:"-"`

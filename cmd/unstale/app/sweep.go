@@ -44,8 +44,8 @@ it. For example, "sweep kured" waits for an hour before it releases kured's
 lock. If you also pass --node, it waits only for the default grace period.
 
 --node limits the sweep to one node, including its other names, such as its
-short name. It also tells unstale that exactly this name was a Node. Every other
-check still applies.
+short name. It also tells unstale that exactly this name was a Node, and lets it
+release the lock of a control plane Node. Every other check still applies.
 
 With --yes, nobody reviews the plan, so two more rules apply. If you pass
 --config, only what the file lists under "enforce" is removed, and nothing if it
