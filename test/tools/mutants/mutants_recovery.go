@@ -45,7 +45,7 @@ var recoveryMutants = []mutant{
 	{"a paused file stops a batch of taints", simulation, "TestPauseStopsABatch/configuration",
 		"agent/node_recovery.go", "|| latest.Paused", "|| latest == nil"},
 	{"nothing is tainted without the agents' Service", simulation, "TestMissingServiceStopsRecovery",
-		"agent/election/roster.go", "hasSlice := false", "hasSlice := true"},
+		"agent/election/roster.go", "return roster, err\n", "_ = err; return roster, nil\n"},
 	{"a pruner spares its own Node", recovery, "TestNodeModel",
 		"agent/noderecovery/decision.go", " || e.IsLocalNode:", ":"},
 	{"a Node is kept while its provider has a finalizer", recovery, "TestKarpenter",
