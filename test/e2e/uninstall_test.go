@@ -9,13 +9,12 @@ import (
 
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
-	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // TestUninstallClearsKeys verifies that a fresh installation becomes Healthy, and that uninstalling it as documented
-// leaves no key in a target with clearOnStop, even if the agents have lost their Service and are all ineligible.
+// leaves no key in a target with clearOnStop, even if the agents have lost their Service.
 func TestUninstallClearsKeys(t *testing.T) {
 	c := useCluster(t)
 	c.installed = false // the next test reinstalls the chart
@@ -42,12 +41,8 @@ func TestUninstallClearsKeys(t *testing.T) {
 	c.helmUpgrade(t, target+"name=cleared", target+"clearOnStop=true", target+"paths[0].path=status.nodes",
 		target+"resource.group="+crd.Group, target+"resource.version=v1", target+"resource.resource=widgets")
 	c.waitForAgents(t)
-	waitForState := func(state v1alpha1.State) {
-		c.kubectl(t, "wait", `--for=jsonpath={.status.conditions[?(@.type=="Ready")].reason}=`+string(state), "sweepreport/unstale", "--timeout=5m")
-	}
-	waitForState(v1alpha1.OK)
-	c.kubectl(t, "delete", "services", "--namespace", "unstale", "--all")
-	waitForState(v1alpha1.NoEligibleAgents)
+	c.kubectl(t, "wait", `--for=jsonpath={.status.conditions[?(@.type=="Ready")].reason}=OK`, "sweepreport/unstale", "--timeout=5m")
+	c.kubectl(t, "delete", "services", "--namespace", "unstale", "--all", "--cascade=foreground")
 	framework.Equal(t, countKeys(), len(c.machines))
 
 	r := &reader{T: t, cluster: c, dir: t.TempDir()}

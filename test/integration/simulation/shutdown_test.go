@@ -528,3 +528,14 @@ func TestReportOwnerCrashesDuringShutdown(t *testing.T) {
 		framework.Equal(f.T, sortedKeys(f.report.Status.Nodes), []string{owner})
 	})
 }
+
+func TestShutdownWithoutService(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.targetConfig = "clearOnStop: true"
+		agents := f.startCluster(3)
+		f.hasNoService = true
+		f.eventually(3*time.Minute, f.hasState(v1alpha1.NoEligibleAgents))
+		f.stopCleanly(agents...)
+		f.expect(f.hasNoEntries(agents...))
+	})
+}
