@@ -72,8 +72,8 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "Paused", Verdict: "Refuse",
-			Meaning: "The SweepReport has the annotation `unstale.dev/node-recovery-paused`, or the configuration has just been paused.",
-			Advice:  "To resume, remove the annotation, or `paused: true`.",
+			Meaning: "The SweepReport has the annotation `unstale.dev/node-recovery-paused`, or the configuration has just been paused or become invalid.",
+			Advice:  "To resume, remove the annotation. If there is none, check the configuration.",
 		},
 		{
 			Name: "MachineExists", Verdict: "Refuse",

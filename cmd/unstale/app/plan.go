@@ -146,7 +146,11 @@ func (c *cluster) explainKeptLocks(reports []status.TargetReport) (hints []print
 		if len(holders) > 1 {
 			who += " and " + printer.Count(len(holders)-1, "more node")
 		}
-		c.addWarning(fmt.Errorf("%s is kept for %s unless you pass that target to sweep, because its grace period is %s", argumentFor(target), who, target.GracePeriod))
+		if reports[i].Stale > 0 {
+			c.addWarning(fmt.Errorf("%s is kept for %s unless you pass that target to sweep, because its grace period is %s", argumentFor(target), who, target.GracePeriod))
+		} else { // the name is unverified, or that of a control plane Node
+			c.addWarning(fmt.Errorf("%s is kept for %s unless you pass that target and --node to sweep", argumentFor(target), who))
+		}
 		hints = append(hints, c.newHint(reviewLock, "why", holders[0]))
 	}
 	return hints

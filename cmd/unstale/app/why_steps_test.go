@@ -307,6 +307,8 @@ func TestOnlyItsOwnSweepReleasesTheLockOfAServer(t *testing.T) {
 	f.sweep("slots").expect(t, exitOK, "ControlPlaneLock")
 	framework.Equal(t, holders(), []string{"gone-a"})
 
+	f.configure("entries:\n" + f.widgetTarget(crd, "slots", "paths: [{path: status.nodes}], lock: true, gracePeriod: 1h"))
+	f.run("plan").expect(t, exitOK, "that target and --node", "unstale why gone-a")
 	follow(f.run("why", "gone-a").expect(t, exitOK, "Next step: Leave the lock "+caution, "gone-a was a member, so"))
 	framework.Equal(t, len(holders()), 0)
 }
