@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -64,6 +65,8 @@ func TestNoDeletionOfStorageOwners(t *testing.T) {
 	}
 	configMap := func(name, owner string) string {
 		f.applyLabeled("v1", "ConfigMap", name, owner, "")
+		// Its owner reference mentions the lost node, which later scans would find.
+		t.Cleanup(func() { f.server.Delete(t, corev1.SchemeGroupVersion.WithResource("configmaps"), f.namespace, name) })
 		return ownedBy("v1", "ConfigMap", name)
 	}
 	crd := apiserver.CRD{Group: "owners.example.com", ClusterScoped: true}
