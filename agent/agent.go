@@ -254,7 +254,7 @@ func (a *Agent) buildComponents(cfg config.Gossip) {
 		return gossip.Member{Name: a.opts.Node, Address: a.cluster.Address()}
 	})
 	if cfg.Service != nil {
-		roster = election.ServiceRoster(a.client, serviceName(cfg.Service))
+		roster = election.ServiceRoster(a.client, serviceName(cfg.Service), a.cluster.Members)
 	}
 	a.elector = election.New(election.Options{
 		Node:          a.opts.Node,

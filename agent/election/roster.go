@@ -63,8 +63,12 @@ func (r *Roster) missingAgents(members []*gossip.Member) (missing sets.Set[strin
 	return missing, 2*len(missing) > len(r.Expected)
 }
 
-// ServiceRoster returns a RosterFunc that reads the EndpointSlices of the agents' Service, and fails if there are none.
-func ServiceRoster(client *kube.Client, service types.NamespacedName) RosterFunc {
+// ServiceRoster returns a RosterFunc that reads the EndpointSlices of the agents' Service. members returns the current gossip
+// members, including this agent.
+//
+// The RosterFunc fails unless the Service lists the node of some member. New agents could not find the members then, so the
+// absence of an agent would say nothing about its machine. It need not list this agent, because EndpointSlices lag.
+func ServiceRoster(client *kube.Client, service types.NamespacedName, members func() []*gossip.Member) RosterFunc {
 	return func(ctx context.Context) (Roster, error) {
 		roster := Roster{Endpoints: sets.New[Endpoint](), Expected: sets.New[string](), NotServing: sets.New[string]()}
 		err := eachSlice(ctx, client, service, 0, func(slice *discoveryv1.EndpointSlice) error {
@@ -83,8 +87,16 @@ func ServiceRoster(client *kube.Client, service types.NamespacedName) RosterFunc
 			}
 			return nil
 		})
+		if err != nil {
+			return Roster{}, err
+		}
+		isListed := func(m *gossip.Member) bool { return roster.Expected.Has(m.Name) || roster.NotServing.Has(m.Name) }
+		if !slices.ContainsFunc(members(), isListed) {
+			return Roster{}, fmt.Errorf(
+				"the Service %s lists neither this agent nor any that it can reach; check that the Service exists and selects the agents' pods", service)
+		}
 		roster.NotServing = roster.NotServing.Difference(roster.Expected) // a node has two pods while one replaces the other
-		return roster, err
+		return roster, nil
 	}
 }
 
@@ -125,8 +137,8 @@ func PeerRoster(peers []string, resolver *net.Resolver, self func() gossip.Membe
 // about 100 serving endpoints. The other endpoints may belong to dead nodes, so it adds only two of them, unless none is
 // serving, as in a new installation. It uses the port named "gossip", or else defaultPort.
 //
-// ServicePeers fails if the Service has no slice of that family. If all slices of that family are empty, it returns no
-// peers and no error.
+// ServicePeers fails if the Service has only slices of another family. It is no error to find no peers, because ServiceRoster
+// reports that.
 func ServicePeers(
 	ctx context.Context, client *kube.Client, service types.NamespacedName, family discoveryv1.AddressType, defaultPort int,
 ) ([]string, error) {
@@ -168,7 +180,7 @@ func ServicePeers(
 		rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
 		others = others[:min(len(others), maxOthers)]
 	}
-	if err != nil || seenFamilies.Has(family) {
+	if err != nil || len(seenFamilies) == 0 || seenFamilies.Has(family) {
 		return append(serving, others...), err
 	}
 
@@ -178,24 +190,13 @@ func ServicePeers(
 }
 
 // eachSlice uses the client's page size if pageSize is 0. fn can return kube.ErrStop to end the list early.
-//
-// A Service without any slice is an error, because even one without pods has an empty slice. New agents find no peers then,
-// so the absence of a member says nothing about its machine.
 func eachSlice(
 	ctx context.Context, client *kube.Client, service types.NamespacedName, pageSize int64, fn func(*discoveryv1.EndpointSlice) error,
 ) error {
 	ref := kube.Ref{Resource: endpointSlices, Namespace: service.Namespace}
 	opts := metav1.ListOptions{LabelSelector: discoveryv1.LabelServiceName + "=" + service.Name, Limit: pageSize}
-	hasSlice := false
-	err := kube.Each(ctx, client, ref, opts, func(slice *discoveryv1.EndpointSlice) error {
-		hasSlice = true
-		return fn(slice)
-	})
-	if err != nil {
+	if err := kube.Each(ctx, client, ref, opts, fn); err != nil {
 		return fmt.Errorf("read the EndpointSlices of Service %s: %w", service, kube.Explain(err))
-	}
-	if !hasSlice {
-		return fmt.Errorf("the Service %s has no EndpointSlices; check that it exists and selects the agents' pods", service)
 	}
 	return nil
 }

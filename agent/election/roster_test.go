@@ -120,6 +120,7 @@ func TestServicePeers(t *testing.T) {
 			slices: []string{sliceYAML("IPv4", "endpoints: [{addresses: [192.0.2.1, 192.0.2.2]}]")},
 			want:   []string{"192.0.2.1:7947"},
 		},
+		"no slices": {},
 		"no endpoints": {
 			slices: []string{sliceYAML("IPv4", "endpoints: []")},
 			want:   nil,
@@ -211,16 +212,12 @@ func TestServicePeersDualStack(t *testing.T) {
 	}
 }
 
-// TestServicePeersErrors verifies that an error names its cause: the Service without slices, or the missing RBAC rule.
+// TestServicePeersErrors verifies that an error names the missing RBAC rule.
 func TestServicePeersErrors(t *testing.T) {
-	client, _ := serveSlices(t)
-	_, err := ServicePeers(t.Context(), client, gossipService, discoveryv1.AddressTypeIPv4, defaultGossipPort)
-	assertErrorContains(t, err, "Service ns/gossip has no EndpointSlices")
-
 	forbidden := apiserver.StatusFault(http.StatusForbidden, "Forbidden",
 		`User "u" cannot list resource "endpointslices" in API group "discovery.k8s.io" in the namespace "ns"`)
-	client = newClient(t, apiserver.HandlerConfig(func(w http.ResponseWriter, _ *http.Request) { forbidden.Respond(w) }))
-	_, err = ServicePeers(t.Context(), client, gossipService, discoveryv1.AddressTypeIPv4, defaultGossipPort)
+	client := newClient(t, apiserver.HandlerConfig(func(w http.ResponseWriter, _ *http.Request) { forbidden.Respond(w) }))
+	_, err := ServicePeers(t.Context(), client, gossipService, discoveryv1.AddressTypeIPv4, defaultGossipPort)
 	assertErrorContains(t, err, `resources: ["endpointslices"], verbs: ["list"]} in a Role in namespace ns`)
 }
 
@@ -233,7 +230,8 @@ func TestServiceRoster(t *testing.T) {
 		sliceYAML("IPv4", "endpoints: [{nodeName: unready, addresses: [192.0.2.2], conditions: {ready: true, serving: false}}]"),
 		sliceYAML("IPv4", "endpoints: [{nodeName: terminating, addresses: [192.0.2.3], conditions: {terminating: true}}]"),
 		sliceYAML("IPv4", "endpoints: [{addresses: [192.0.2.4]}]"))
-	roster, err := ServiceRoster(client, gossipService)(t.Context())
+	members := func() []*gossip.Member { return []*gossip.Member{{Name: "unready"}} }
+	roster, err := ServiceRoster(client, gossipService, members)(t.Context())
 	framework.Equal(t, err, nil)
 	framework.Equal(t, sets.List(roster.Expected), []string{"serving"})
 

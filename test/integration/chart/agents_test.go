@@ -98,12 +98,12 @@ func (c *cluster) startAgents(t *testing.T, nodes ...string) (stop func()) {
 		{serviceAccount: "unstale-pruner", role: gossip.RolePruner, ip: prunerIP},
 	}
 
-	// Agents wait for their Service to have an EndpointSlice, which cannot hold their loopback IPs.
+	// Agents wait for their Service to list one of their nodes. An EndpointSlice cannot hold their loopback IPs.
 	c.Apply(t, "unstale", `apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice
 metadata: {name: unstale, labels: {kubernetes.io/service-name: unstale}}
 addressType: IPv4
-endpoints: []
+endpoints: [{nodeName: `+nodes[0]+`, addresses: [192.0.2.1]}]
 `)
 	const defaultGossipPort = ":7947"
 	peers := []string{agentIP + defaultGossipPort, prunerIP + defaultGossipPort}

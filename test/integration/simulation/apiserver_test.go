@@ -108,6 +108,8 @@ type apiServer struct {
 	down bool
 	// hasNoService hides both EndpointSlices.
 	hasNoService bool
+	// unlisted holds the nodes whose endpoints the Service omits.
+	unlisted sets.Set[string]
 	// deniesNodeWrites is the answer to access reviews. It does not affect the writes themselves.
 	deniesNodeWrites bool
 	// The following hooks are optional.
@@ -371,9 +373,11 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 		if s.hasNoService {
 			return list([]object{}), nil
 		}
+		listed := maps.Clone(s.endpoints)
+		maps.DeleteFunc(listed, func(node string, _ *discoveryv1.Endpoint) bool { return s.unlisted.Has(node) })
 		return list([]object{
 			{"addressType": "IPv4", "endpoints": s.firstSlice},
-			{"addressType": "IPv4", "endpoints": slices.Collect(maps.Values(s.endpoints))},
+			{"addressType": "IPv4", "endpoints": slices.Collect(maps.Values(listed))},
 		}), nil
 	case "list nodes":
 		if s.onListNodes != nil {

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"k8s.io/apimachinery/pkg/util/sets"
+
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/gossip"
@@ -78,12 +80,35 @@ func TestUnverifiedMembersDoNotInterruptOwners(t *testing.T) {
 	})
 }
 
-// TestAgentWithoutEndpoint verifies that an agent ignores EndpointSlices that omit it, instead of excluding itself.
+// TestAgentWithoutEndpoint verifies that the first agent of an installation waits until the Service lists it.
 func TestAgentWithoutEndpoint(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		nodes := f.startCluster(1)
-		delete(f.endpoints, nodes[0])
+		f.unlisted = sets.New("first")
+		f.start(0, "first")
+		f.consistently(time.Minute, f.isWatchedBy())
+		f.expect(f.hasState(v1alpha1.NoEligibleAgents))
+
+		f.unlisted = nil
+		f.eventually(time.Minute, f.isReady)
 		f.expectCleanup()
+	})
+}
+
+// TestStandbyWithoutEndpoint has EndpointSlices that lag behind a rolling update. The target is not trusted, so the entries go
+// only if the new agent has seen the Node.
+func TestStandbyWithoutEndpoint(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.addNodes("deleted")
+		old := f.startCluster(1)[0]
+		f.unlisted = sets.New("new")
+		f.start(0, "new")
+		f.advance(8 * time.Second)
+		f.expect(f.isWatchedBy(old, "new"))
+
+		f.stopCleanly(old)
+		f.deleteNode("deleted")
+		f.unlisted = nil
+		f.eventually(2*gracePeriod, f.hasNoEntries("deleted"))
 	})
 }
 

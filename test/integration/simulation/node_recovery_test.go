@@ -9,6 +9,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/watch"
 
 	"github.com/unstale/unstale/agent"
@@ -256,25 +257,37 @@ func TestSlowBatchIsNoFailure(t *testing.T) {
 	})
 }
 
-// TestMissingServiceStopsRecovery starts an agent that can find no peers, on a node whose kubelet then hangs.
-func TestMissingServiceStopsRecovery(t *testing.T) {
-	runScenario(t, func(f *fixture) {
-		f.extraConfig = "nodeRecovery: {confirm: Label, taint: {after: 30s}}"
-		f.setOptions = setPrunerRole
-		f.setReady(corev1.ConditionTrue, "pruner", "worker")
-		f.start(time.Hour, "pruner", "worker")
-		f.eventually(2*time.Minute, f.isReady)
+// TestBrokenServiceStopsRecovery starts an agent that can find no peers, on a node whose kubelet then hangs.
+func TestBrokenServiceStopsRecovery(t *testing.T) {
+	running := sets.New("pruner", "worker", "late")
+	for name, breakService := range map[string]func(*fixture){
+		"deleted":        func(f *fixture) { f.hasNoService = true },
+		"selects no pod": func(f *fixture) { f.unlisted = running },
+		"selects a dead pod": func(f *fixture) {
+			f.unlisted = running
+			f.addEndpoint("dead").Conditions.Serving = new(false)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				f.extraConfig = "nodeRecovery: {confirm: Label, taint: {after: 30s}}"
+				f.setOptions = setPrunerRole
+				f.setReady(corev1.ConditionTrue, "pruner", "worker")
+				f.start(time.Hour, "pruner", "worker")
+				f.eventually(2*time.Minute, f.isReady)
 
-		f.hasNoService = true
-		f.start(0, "late")
-		f.setReady(corev1.ConditionUnknown, "late")
-		f.consistently(5*time.Minute, f.hasNoWritesBy("pruner"))
-		f.expect(f.hasState(v1alpha1.NoEligibleAgents))
+				breakService(f)
+				f.start(0, "late")
+				f.setReady(corev1.ConditionUnknown, "late")
+				f.consistently(5*time.Minute, f.hasNoWritesBy("pruner"))
+				f.expect(f.hasState(v1alpha1.NoEligibleAgents))
 
-		f.hasNoService = false
-		f.consistently(5*time.Minute, f.hasNoWritesBy("pruner"))
-		f.expect(f.isReady, f.listsAgents())
-	})
+				f.hasNoService, f.unlisted = false, nil
+				f.consistently(5*time.Minute, f.hasNoWritesBy("pruner"))
+				f.expect(f.isReady, f.listsAgents())
+			})
+		})
+	}
 }
 
 // TestRenewalBetweenTurns renews each Lease once, shortly before the wait would end. Two thirds of the Nodes are not watched then.
