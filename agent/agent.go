@@ -87,6 +87,8 @@ type Agent struct {
 	lastTracker *liveness.Tracker                     // used only by runController
 	// watchFailed is true if the last health check of the Node watch failed.
 	watchFailed atomic.Bool
+	// lastQuickGet is when getOwnNode last got its answer in time to confirm a removal. After start, only the elector's goroutine uses it.
+	lastQuickGet time.Time
 
 	mu        sync.Mutex
 	phase     string // why the agent is not ready, or empty
@@ -234,9 +236,16 @@ func (a *Agent) start(ctx context.Context, stages *shutdownStages) error {
 }
 
 // getOwnNode has the ordinary timeout of a request. With the short one of GetMetadata, a datastore that stalls for seconds
-// would make every owner ineligible, and so restart all grace periods.
+// would make every owner ineligible, and so restart all grace periods. Instead, it records whether the answer was quick.
 func (a *Agent) getOwnNode(ctx context.Context) error {
-	return a.client.Get(ctx, kube.Ref{Resource: kube.Nodes, Name: a.opts.Node}, &struct{}{})
+	start := time.Now()
+	err := a.client.Get(ctx, kube.Ref{Resource: kube.Nodes, Name: a.opts.Node}, &struct{}{})
+	if time.Since(start) >= deadline.Of(kube.CheckTimeout) {
+		a.elector.Recheck() // if only some answers are quick, the regular checks could miss them all
+	} else if err == nil || kube.IsNotFound(err) {
+		a.lastQuickGet = time.Now()
+	}
+	return err
 }
 
 // buildComponents creates the components that outlive a configuration reload, without starting them. They read the

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
@@ -56,10 +57,18 @@ func (a *Agent) conditions() []server.Condition {
 	return conditions
 }
 
-// checkHealth returns an error if the agent cannot get or watch Nodes.
+// maxSlowTime is how long an agent stays eligible while it is too slow to confirm a removal. It is long because a change of owner
+// restarts the grace periods, so one of an hour would never end on an API server that is slow now and then.
+const maxSlowTime = 5 * time.Minute
+
+// checkHealth returns an error if the agent cannot get or watch Nodes, or if no GET within maxSlowTime was quick enough.
 func (a *Agent) checkHealth(ctx context.Context) error {
 	if err := a.getOwnNode(ctx); err != nil && !kube.IsNotFound(err) {
 		return kube.Explain(err, status.NodeRules()...)
+	}
+	if time.Since(a.lastQuickGet) > maxSlowTime {
+		return fmt.Errorf("reading a Node takes this agent more than %s, which is too slow to confirm a removal; "+
+			"check the load on the API server, and this node's connection to it", kube.CheckTimeout)
 	}
 
 	// A failed watch makes the agent ineligible, which stops the controller. It must stay so until watches work again.

@@ -1,8 +1,11 @@
 package simulation
 
 import (
+	"math/rand/v2"
 	"testing"
 	"time"
+
+	"github.com/unstale/unstale/api/v1alpha1"
 )
 
 // TestFailoverOnAPIErrors verifies that an owner gives up its widgets while all of its requests fail, and takes them
@@ -79,5 +82,108 @@ func TestStallsRestartNoGracePeriod(t *testing.T) {
 			f.advance(127 * time.Second) // out of step with the checks
 		}
 		f.eventually(2*time.Minute, f.hasNoEntries("deleted"))
+	})
+}
+
+// withTwoAgents runs test once with the Service, whose roster adds a request to a check, and once with static peers.
+func withTwoAgents(t *testing.T, targetConfig string, test func(f *fixture, nodes []string)) {
+	for name, staticPeers := range map[string]bool{"Service": false, "static peers": true} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				f.targetConfig = targetConfig
+				if staticPeers {
+					f.usePeers(rankedNodes(2)...)
+				}
+				test(f, f.startCluster(2))
+			})
+		})
+	}
+}
+
+// TestSlowOwner delays all requests of one owner. It must hand over if, and only if, it cannot confirm a removal.
+func TestSlowOwner(t *testing.T) {
+	skipUnderRace(t)
+	for delay, handsOver := range map[time.Duration]bool{
+		time.Second:             false,
+		1900 * time.Millisecond: false,
+		2100 * time.Millisecond: true, // beyond the timeout of a confirmation
+		3 * time.Second:         true,
+		8 * time.Second:         true,
+		14 * time.Second:        true,
+		20 * time.Second:        true, // beyond the timeout of any request
+	} {
+		t.Run(delay.String(), func(t *testing.T) {
+			withTwoAgents(t, "", func(f *fixture, nodes []string) {
+				slow := widgetOwner(nodes, "widget-0")
+				f.inject = func(req request) fault {
+					if req.client == slow {
+						return fault{delay: delay}
+					}
+					return fault{}
+				}
+				f.addStaleEntries("deleted")
+				f.eventually(8*time.Minute, f.hasNoEntries("deleted"), f.hasEntries(nodes...))
+
+				owners := nodes
+				if handsOver {
+					owners = without(nodes, slow)
+				}
+				f.eventually(time.Minute, f.isReady, f.isOwnedBy(owners...))
+				f.consistently(6*time.Minute, f.isReady, f.isOwnedBy(owners...))
+
+				f.inject = nil
+				f.eventually(2*time.Minute, f.isReady, f.isOwnedBy(nodes...))
+			})
+		})
+	}
+}
+
+// TestSlowAPIServer delays all requests of all agents, for less and then for more than five minutes.
+func TestSlowAPIServer(t *testing.T) {
+	withTwoAgents(t, "gracePeriod: 6m", func(f *fixture, nodes []string) {
+		slow := func(request) fault { return fault{delay: 3 * time.Second} }
+		f.addStaleEntries("first")
+		f.inject = slow
+		f.advance(4*time.Minute + 20*time.Second) // the last quick answer can be 30 seconds older
+		f.inject = nil
+		f.eventually(2*time.Minute, f.hasNoEntries("first"))
+
+		f.addNodes("unwatched")
+		f.addStaleEntries("second")
+		f.inject = slow
+		f.eventually(5*time.Minute+20*time.Second, f.isWatchedBy())
+		f.deleteNode("unwatched")
+		f.eventually(4*time.Minute, f.hasState(v1alpha1.NoEligibleAgents))
+		f.inject = nil
+		f.consistently(6*time.Minute, f.hasEntries("second"))
+		f.eventually(2*time.Minute, f.hasNoEntries("second", "unwatched"), f.hasEntries(nodes...), f.isReady)
+	})
+}
+
+// TestRandomDelaysRestartNoGracePeriod has a grace period as long as that of kured's lock. Half of all answers are too slow to
+// confirm a removal.
+func TestRandomDelaysRestartNoGracePeriod(t *testing.T) {
+	skipUnderRace(t)
+	withTwoAgents(t, "gracePeriod: 1h", func(f *fixture, nodes []string) {
+		rng := rand.New(rand.NewPCG(0, 0))
+		f.inject = func(request) fault { return fault{delay: randomDuration(rng, 4*time.Second)} }
+		f.addStaleEntries("deleted")
+		f.consistently(time.Hour, f.hasEntries("deleted"), f.isOwnedBy(nodes...))
+		f.eventually(time.Hour, f.hasNoEntries("deleted"), f.hasEntries(nodes...)) // too soon for a second grace period
+	})
+}
+
+// TestRareQuickAnswersKeepAnOwner makes every 20th answer quick. At the regular interval, an agent would ask only ten times
+// in five minutes.
+func TestRareQuickAnswersKeepAnOwner(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(1)
+		f.inject = func(req request) fault {
+			if req.action == "get nodes" && f.requests[req.action]%20 != 0 {
+				return fault{delay: 3 * time.Second}
+			}
+			return fault{}
+		}
+		f.consistently(15*time.Minute, f.isReady, f.isOwnedBy(nodes...))
 	})
 }
