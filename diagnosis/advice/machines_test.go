@@ -176,8 +176,8 @@ func TestEveryRuleSparesTheControlPlane(t *testing.T) {
 					}
 					isNeeded := (s.ready != "True" || s.terminating) && 2*(plane.othersReady-plane.stopped) <= plane.size
 					isOff := s.ready == "Unknown" && plane.renamed != "w" && (s.taint == byHand || s.taint == byCloud)
-					mayStop := s.ready != "True" || s.terminating
-					checkEveryRule(t, *n, isNeeded && !isOff, mayStop && !isOff)
+					mustAskEtcd := s.terminating || (s.ready != "True" && !isOff)
+					checkEveryRule(t, *n, isNeeded && !isOff, mustAskEtcd)
 					if n.State == stuck.Unknown {
 						renamed := *n
 						renamed.RenamedTo, n.AgentRuns = "new", true

@@ -168,10 +168,11 @@ func (f *facts) mayBeOn() bool {
 func (f *facts) mustStayOn() bool { return f.MayServeAPI && f.mayBeOn() }
 
 // majorityCheck returns what the operator must check before stopping the machine, or "" unless the steps for this Node can stop
-// a member of the control plane.
+// a member of the control plane. A taint does not excuse a terminating Node, because its steps end the machine for good.
 func (f *facts) majorityCheck() string {
-	isLeaving := f.State.IsDown() || !f.DeletionTime.IsZero()
-	if !f.ControlPlane || !isLeaving || !f.mayBeOn() {
+	isTerminating := !f.DeletionTime.IsZero()
+	mayBeStopped := isTerminating || (f.State.IsDown() && f.mayBeOn())
+	if !f.ControlPlane || !mayBeStopped {
 		return ""
 	}
 	return checkMajority(f.Name)
