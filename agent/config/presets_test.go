@@ -107,6 +107,36 @@ func TestKuredPresetMatchesOnlySingleLocks(t *testing.T) {
 			wantNode: "",
 		},
 		{
+			name:     "lock of kured 1.4.0",
+			lock:     `{"nodeID":"worker-10","metadata":{"unschedulable":false}}`,
+			wantNode: "worker-10",
+		},
+		{
+			name:     "nested metadata",
+			lock:     `{"nodeID":"worker-10","metadata":{"a":{"b":1}},"created":"2026-07-01T12:00:00Z","TTL":0}`,
+			wantNode: "worker-10",
+		},
+		{
+			name:     "lock that expires, with nested metadata",
+			lock:     `{"nodeID":"worker-10","metadata":{"a":{"created":""}},"created":"2026-07-01T12:00:00Z","TTL":1800000000000}`,
+			wantNode: "",
+		},
+		{
+			name:     "lock with a TTL, but without a time",
+			lock:     `{"nodeID":"worker-10","metadata":{"unschedulable":false},"TTL":1800000000000}`,
+			wantNode: "",
+		},
+		{
+			name:     "manual lock under another name",
+			lock:     `{"nodeID":"worker-10"}`,
+			wantNode: "",
+		},
+		{
+			name:     "manual lock in the form of kured 1.4.0",
+			lock:     `{"nodeID":"manual","metadata":{"unschedulable":false}}`,
+			wantNode: "",
+		},
+		{
 			name:     "manual lock",
 			lock:     `{"nodeID":"manual"}`,
 			wantNode: "",

@@ -26,6 +26,7 @@ entries:
     nodeField: .
     # Captures nothing for "manual", the usual holder of a pause, nor for a list of locks, because removing the
     # annotation would release all of them. It also skips a lock with a TTL, which kured leaves in place after it has expired.
-    pattern: '^\{"nodeID":"(?:manual"|([^"]+)",.*"created":"[^"]*"(?:,"TTL":0[,}]|\}))'
+    # kured 1.4.0 and older write neither "created" nor "TTL". A lock with nothing but a nodeID was written by hand, and stays.
+    pattern: '^\{"nodeID":"(?:manual"|([^"]+)",(?:"metadata":\{(?:[^{}]|\{[^{}]*\})*\},?)?(?:"created":"[^"]*",?)?(?:"TTL":0[,}]|\}))'
   gracePeriod: 1h
   lock: true

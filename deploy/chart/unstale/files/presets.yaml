@@ -290,7 +290,7 @@ kured:
       - weave.works/kured-node-lock
       nodeField: .
       path: metadata.annotations
-      pattern: ^\{"nodeID":"(?:manual"|([^"]+)",.*"created":"[^"]*"(?:,"TTL":0[,}]|\}))
+      pattern: ^\{"nodeID":"(?:manual"|([^"]+)",(?:"metadata":\{(?:[^{}]|\{[^{}]*\})*\},?)?(?:"created":"[^"]*",?)?(?:"TTL":0[,}]|\}))
     resource:
       group: apps
       resource: daemonsets
