@@ -337,7 +337,8 @@ metadata:
     app.kubernetes.io/version: dev
 spec:
   priorityLevelConfiguration: {name: "unstale"}
-  matchingPrecedence: 1000
+  # The lowest number wins. Built-in FlowSchemas match every ServiceAccount in kube-system: at 900, and for Leases at 100.
+  matchingPrecedence: 90
   distinguisherMethod: {type: ByUser}
   rules:
   - subjects:
@@ -345,6 +346,8 @@ spec:
       serviceAccount: {name: "unstale", namespace: "unstale"}
     resourceRules:
     - {verbs: ["*"], apiGroups: ["*"], resources: ["*"], clusterScope: true, namespaces: ["*"]}
+    nonResourceRules: # API discovery
+    - {verbs: ["*"], nonResourceURLs: ["*"]}
 ---
 # Source: unstale/templates/flowcontrol.yaml
 apiVersion: flowcontrol.apiserver.k8s.io/v1

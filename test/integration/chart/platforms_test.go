@@ -14,10 +14,12 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+	flowcontrolv1 "k8s.io/api/flowcontrol/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/diff"
+	"k8s.io/client-go/rest"
 	"k8s.io/utils/ptr"
 	"sigs.k8s.io/yaml"
 
@@ -251,5 +253,41 @@ func writeFile(t *testing.T, file, text string) {
 	t.Helper()
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// TestPriorityLevel verifies that the chart's priority level gets the requests of its accounts, and those of no other. In
+// kube-system, built-in FlowSchemas compete for them.
+func TestPriorityLevel(t *testing.T) {
+	s := apiserver.Start(t)
+	for _, namespace := range []string{s.Namespace(t), metav1.NamespaceSystem} {
+		objects := renderObjects(t, "config: {nodeRecovery: {}}", "--namespace", namespace)
+		for _, kind := range []string{"ServiceAccount", "PriorityLevelConfiguration", "FlowSchema"} {
+			applyKind(t, s, namespace, objects, kind)
+		}
+		s.Apply(t, namespace, "{apiVersion: v1, kind: ServiceAccount, metadata: {name: other}}")
+		level := s.Get(t, flowcontrolv1.SchemeGroupVersion.WithResource("prioritylevelconfigurations"), "", "unstale").GetUID()
+
+		for _, account := range []string{"unstale", "unstale-pruner", "other"} {
+			api := s.Token(t, namespace, account, nil)
+			client, err := rest.HTTPClientFor(api)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, path := range []string{"/api/v1/nodes", "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/worker", "/apis"} {
+				apiserver.Eventually(t, "the priority level of "+namespace+"/"+account+" for "+path, func() error {
+					response, err := client.Get(api.Host + path) // the level is chosen before the authorization
+					if err != nil {
+						return err
+					}
+					defer response.Body.Close()
+					got := types.UID(response.Header.Get(flowcontrolv1.ResponseHeaderMatchedPriorityLevelConfigurationUID))
+					if isOurs := account != "other"; got == "" || (got == level) != isOurs {
+						return fmt.Errorf("got %q, and the chart's is %q", got, level)
+					}
+					return nil
+				})
+			}
+		}
 	}
 }

@@ -22,7 +22,8 @@ metadata:
   labels: {{- include "unstale.labels" . | nindent 4 }}
 spec:
   priorityLevelConfiguration: {name: {{ quote $name }}}
-  matchingPrecedence: 1000
+  # The lowest number wins. Built-in FlowSchemas match every ServiceAccount in kube-system: at 900, and for Leases at 100.
+  matchingPrecedence: 90
   distinguisherMethod: {type: ByUser}
   rules:
   - subjects:
@@ -34,4 +35,6 @@ spec:
     {{- end }}
     resourceRules:
     - {verbs: ["*"], apiGroups: ["*"], resources: ["*"], clusterScope: true, namespaces: ["*"]}
+    nonResourceRules: # API discovery
+    - {verbs: ["*"], nonResourceURLs: ["*"]}
 {{- end }}
