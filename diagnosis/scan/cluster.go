@@ -53,8 +53,9 @@ type Options struct {
 	// Node, if set, limits the result to this name, whether or not it is or was a Node's. Discovery then
 	// needs as little evidence as Find does.
 	Node string
-	// Resources is the result of kube.Client.PreferredResources.
-	Resources []kube.APIResource
+	// Resources and FailedGroups are the results of kube.Client.PreferredResources.
+	Resources    []kube.APIResource
+	FailedGroups map[string]error
 	// Unreadable has the API groups and resources that are already known to belong in Result.NotChecked.
 	Unreadable map[string]error
 	// Exclude lists the resources that are not searched. Their targets are still evaluated.
@@ -317,7 +318,9 @@ func (s *search) searchResources(ctx context.Context) error {
 			return err
 		}
 	}
-	owners := sync.OnceValue(func() *storageOwners { return findStorageOwners(ctx, s.client, s.Resources, s.Namespace) })
+	owners := sync.OnceValue(func() *storageOwners {
+		return findStorageOwners(ctx, s.client, s.Resources, s.FailedGroups, s.Namespace)
+	})
 	for i, resource := range resources {
 		if s.Node == "" {
 			s.addGuesses(resource, locations[i])
@@ -391,7 +394,7 @@ func (s *search) addGuessesOfNode(resource kube.APIResource, locations []Locatio
 	}
 	for i := range locations {
 		if l := &locations[i]; l.needsStorageCheck() && l.Entries[s.Node] > 0 {
-			l.StorageRisk = owners().risk(resource, l.wantedObjects(resource)...)
+			l.StorageRisk, l.StorageCheckFailed = owners().risk(resource, l.wantedObjects(resource)...)
 		}
 	}
 	// init generates the targets of all locations at once.

@@ -43,9 +43,10 @@ type FindResult struct {
 // Find lists the Nodes and a resource, and returns the locations that appear to hold node names. It stops early after
 // 64 MiB, or if the resource has too many distinct names. It needs one existing Node fewer than Cluster does, because
 // the user has chosen the resource. It also includes the names that appear to be correct, because a target would cover them.
-// reportOnly lists those of all built-in presets, and served is the result of kube.Client.PreferredResources.
+// reportOnly lists those of all built-in presets. served and failedGroups are the results of kube.Client.PreferredResources.
 func Find(
-	ctx context.Context, client *kube.Client, resource kube.APIResource, scope Scope, reportOnly []ReportOnly, served []kube.APIResource,
+	ctx context.Context, client *kube.Client, resource kube.APIResource, scope Scope, reportOnly []ReportOnly,
+	served []kube.APIResource, failedGroups map[string]error,
 ) (FindResult, error) {
 	tracker := liveness.NewTracker(client, nil)
 	nodes, err := ReadNodes(ctx, tracker)
@@ -58,10 +59,10 @@ func Find(
 		return FindResult{}, kube.Explain(err)
 	}
 	locations := t.locations(initQuery)
-	owners := sync.OnceValue(func() *storageOwners { return findStorageOwners(ctx, client, served, scope.Namespace) })
+	owners := sync.OnceValue(func() *storageOwners { return findStorageOwners(ctx, client, served, failedGroups, scope.Namespace) })
 	for i := range locations {
 		if l := &locations[i]; l.needsStorageCheck() {
-			l.StorageRisk = owners().risk(resource)
+			l.StorageRisk, l.StorageCheckFailed = owners().risk(resource)
 		}
 	}
 	return FindResult{Locations: locations, Complete: !t.incomplete}, ctx.Err()

@@ -33,6 +33,8 @@ type Location struct {
 	// StorageRisk is set if deleting the objects could delete a claim or a volume, and is a clause that says why. A scan of all
 	// nodes does not check this.
 	StorageRisk string
+	// StorageCheckFailed is true if StorageRisk is set only because of an error, so that another attempt can have another result.
+	StorageCheckFailed bool
 	// ReportOnly is set if a preset only reports the location.
 	ReportOnly *ReportOnly
 	// Prefix and Suffix surround the node name in each entry. They are set only if InMetadata is true.
@@ -158,6 +160,9 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 	switch {
 	case l.ReportOnly != nil:
 		step.Instruction = "For " + list + ", the preset " + l.ReportOnly.Preset + " has a manual step: " + FillManualStep(l.ReportOnly.ManualStep, name, wanted[0].Name)
+		return step
+	case l.StorageCheckFailed:
+		step.Instruction = "Do not delete " + list + " yet, because " + reason + ". Run this command again once that error is resolved."
 		return step
 	case l.StorageRisk != "":
 		step.Instruction = "Do not delete " + list + ", because " + reason + ". Kubernetes deletes an object together with everything that it owns, " +

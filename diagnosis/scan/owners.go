@@ -1,6 +1,7 @@
 package scan
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -24,8 +25,13 @@ type storageOwners struct {
 
 // findStorageOwners walks up the owner references from the claims and volumes, with one list of metadata for each resource on
 // the way. It covers the whole cluster, as a generated target does, but settles for the namespace if the user may list only that.
-func findStorageOwners(ctx context.Context, client *kube.Client, served []kube.APIResource, namespace string) *storageOwners {
-	graph := &ownerGraph{client: client, served: served, namespace: namespace, owners: map[Object][]Object{}}
+func findStorageOwners(
+	ctx context.Context, client *kube.Client, served []kube.APIResource, failedGroups map[string]error, namespace string,
+) *storageOwners {
+	graph := &ownerGraph{
+		client: client, served: served, failedGroups: failedGroups, namespace: namespace,
+		owners: map[Object][]Object{}, ownerErrs: map[Object]error{},
+	}
 	found := &storageOwners{owned: map[Object]Object{}, examples: map[string]Object{}}
 	var queue []Object
 	for _, resource := range []kube.APIResource{status.PersistentVolumeClaims, status.PersistentVolumes} {
@@ -37,6 +43,7 @@ func findStorageOwners(ctx context.Context, client *kube.Client, served []kube.A
 	for ; len(queue) > 0; queue = queue[1:] {
 		dependent := queue[0]
 		graph.load(ctx, dependent.Resource)
+		found.err = cmp.Or(found.err, graph.ownerErrs[dependent])
 		owners := graph.owners[dependent]
 		if dependent.Namespace != "" { // whoever owns a Namespace takes its contents along
 			owners = append(owners, Object{Resource: "namespaces", Kind: "Namespace", Name: dependent.Namespace})
@@ -48,39 +55,41 @@ func findStorageOwners(ctx context.Context, client *kube.Client, served []kube.A
 			}
 		}
 	}
-	found.err = graph.err
+	found.err = cmp.Or(found.err, graph.err)
 	return found
 }
 
-// risk returns Location.StorageRisk for a resource. If the clause is to follow the names of some objects, pass them as
-// preferred, so that it is about their own storage if they have any.
-func (o *storageOwners) risk(resource kube.APIResource, preferred ...Object) string {
+// risk returns a Location's StorageRisk and StorageCheckFailed. If the clause is to follow the names of some objects, pass them
+// as preferred, so that it is about their own storage if they have any.
+func (o *storageOwners) risk(resource kube.APIResource, preferred ...Object) (clause string, checkFailed bool) {
 	for _, object := range preferred {
 		switch storage, isOwner := o.owned[object]; {
 		case isOwner && len(preferred) == 1:
-			return "it owns " + storage.String()
+			return "it owns " + storage.String(), false
 		case isOwner:
-			return object.String() + " owns " + storage.String()
+			return object.String() + " owns " + storage.String(), false
 		}
 	}
 	if example, hasOwners := o.examples[resource.String()]; hasOwners {
-		return "objects of this kind can own storage (" + example.String() + " owns " + o.owned[example].String() + ")"
+		return "objects of this kind can own storage (" + example.String() + " owns " + o.owned[example].String() + ")", false
 	}
 	if o.err != nil {
-		return "it could not be checked whether objects of this kind own storage (" + o.err.Error() + ")"
+		return "it could not be checked whether objects of this kind own storage (" + o.err.Error() + ")", true
 	}
-	return ""
+	return "", false
 }
 
 // ownerGraph holds the owner references of the resources that it has loaded.
 type ownerGraph struct {
-	client    *kube.Client
-	served    []kube.APIResource
-	namespace string
+	client       *kube.Client
+	served       []kube.APIResource
+	failedGroups map[string]error
+	namespace    string
 
-	loaded []string
-	owners map[Object][]Object
-	err    error
+	loaded    []string
+	owners    map[Object][]Object
+	ownerErrs map[Object]error // for each object that has an owner in one of failedGroups
+	err       error
 }
 
 // load lists a resource and returns its objects, unless it has done so before. It skips Secrets, because a tenant can name any
@@ -103,6 +112,8 @@ func (g *ownerGraph) load(ctx context.Context, name string) (objects []Object) {
 			kind := schema.FromAPIVersionAndKind(ref.APIVersion, ref.Kind)
 			if j := slices.IndexFunc(g.served, func(r kube.APIResource) bool { return r.Kind == kind.Kind && r.Group == kind.Group }); j >= 0 {
 				g.owners[object] = append(g.owners[object], newObject(g.served[j], meta.Namespace, ref.Name))
+			} else if err := g.failedGroups[kind.Group]; err != nil { // unlike an uninstalled kind, it may have objects
+				g.ownerErrs[object] = err
 			}
 		}
 		return nil

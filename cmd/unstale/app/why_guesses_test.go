@@ -95,8 +95,23 @@ func TestNoDeletionOfStorageOwners(t *testing.T) {
 	f.proxy.SetFault(apiserver.On("LIST namespaces", forbiddenFault("list", "namespaces")))
 	expectOffer()
 	f.proxy.SetFault(apiserver.On("LIST namespaces", apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "down")))
+	const tryAgain = "Run this command again"
 	expectRefusal("could not be checked")
+	expectRefusal(tryAgain)
 	f.proxy.SetFault(nil)
+
+	// An unavailable API group matters only if the owners of a claim lead to it.
+	addUnavailableAPIs(t, f.server, "v1.metrics.k8s.io", "v1.down.example.com")
+	database := ownedBy("down.example.com/v1", "Database", "db")
+	partOfDatabase := configMap("part", database)
+	expectOffer()
+	claim(f.namespace, ownedBy("uninstalled.example.com/v1", "Database", "db"))
+	expectOffer()
+	for _, owner := range []string{database, partOfDatabase} {
+		claim(f.namespace, owner)
+		expectRefusal(tryAgain)
+		f.run("why", "lost-1", "--exclude=down.example.com").expect(t, exitOK, "down.example.com/v1 is unavailable").expectAbsent(t, "unstale init")
+	}
 
 	for _, owner := range []string{lost, live, configMap("grandchild", child)} {
 		claim(f.namespace, owner)

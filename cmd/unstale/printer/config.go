@@ -43,9 +43,12 @@ func GeneratedConfig(resource kube.APIResource, locations []scan.Location, lists
 		case reason != "":
 			writeLocationComment(&skipped, &location)
 			skipped.Printf("# No target can cover it: %s.\n", reason)
-			if location.ReportOnly != nil {
+			switch {
+			case location.ReportOnly != nil:
 				skipped.Printf("# Its manual step is: %s\n", scan.FillManualStep(location.ReportOnly.ManualStep, "NODE", "NAME"))
-			} else if len(location.PossiblyStale) > 0 && !location.Machines && location.StorageRisk == "" {
+			case location.StorageCheckFailed:
+				skipped.Printf("# Run this command again once that error is resolved.\n")
+			case len(location.PossiblyStale) > 0 && !location.Machines && location.StorageRisk == "":
 				skipped.Printf("# If the product no longer needs a name, remove it by hand: %s.\n", location.Describe(resource))
 			}
 			skipped.Printf("#\n")

@@ -137,6 +137,8 @@ var cliMutants = []mutant{
 	// What a removal sets off.
 	{"no deletion is offered for an owner of storage", cli, "TestNoDeletionOfStorageOwners",
 		"diagnosis/scan/location.go", "l.isObject() && l.ReportOnly == nil", "false"},
+	{"no deletion is offered while an owner's API group is unavailable", cli, "TestNoDeletionOfStorageOwners",
+		"diagnosis/scan/owners.go", "g.ownerErrs[object] = err", ""},
 	{"no deletion is offered for an indirect owner of storage", cli, "TestNoDeletionOfStorageOwners",
 		"diagnosis/scan/owners.go", "queue = append(queue, owner)", ""},
 	{"no hint releases the lock of a server", cli, "TestOnlyItsOwnSweepReleasesTheLockOfAServer",
