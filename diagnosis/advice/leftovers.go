@@ -303,7 +303,7 @@ func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Adv
 			case !item.IsLock:
 				guesses = append(guesses, Advice{release(node, &item, ""), byName})
 			case signOfLife(node) == "":
-				locks = append(locks, Advice{release(node, &item, askAboutHolder(node, name)), byName})
+				locks = append(locks, Advice{release(node, &item, name), byName})
 			}
 		}
 	}
@@ -313,10 +313,18 @@ func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Adv
 	return locks, guesses
 }
 
-// WhileControlPlaneIsIncomplete continues a sentence that says to leave a lock. It precedes every release, because the next
-// holder of a lock like kured's reboots, and because without agents nothing shows whether a deleted Node was a member.
-const WhileControlPlaneIsIncomplete = "while a member of the control plane has failed or awaits replacement, " +
-	"because the reboot of another member could cost the majority"
+// ControlPlaneIsComplete continues "check that". It is the first condition of every release, because the next holder of a lock
+// like kured's reboots, and because without agents nothing shows whether a deleted Node was a member.
+const ControlPlaneIsComplete = "no member of the control plane has failed or awaits replacement, because another reboot could cost the majority"
+
+// releaseAfter numbers the conditions, each of which continues "check that", and ends with the release of what.
+func releaseAfter(conditions []string, what string) string {
+	var text strings.Builder
+	for i, condition := range conditions {
+		fmt.Fprintf(&text, "(%d) Check that %s. ", i+1, condition)
+	}
+	return text.String() + "Only then release " + what
+}
 
 // hasLocksInStep reports whether the advice for a Node's locks belongs in its next step. It cannot wait until the Node is deleted,
 // because nothing may then show that it was a member of the control plane, and the lock of a renamed host can look live.
@@ -345,36 +353,31 @@ func (a *Adviser) forLocksOfDownNode(node *scan.Node) (locks []Advice) {
 		var text string
 		switch {
 		case isRenamed && !node.MayServeAPI:
-			text = "Unless the hostname is restored, the machine will never give up its lock. Leave the lock " + WhileControlPlaneIsIncomplete +
-				". Otherwise, once " + node.RenamedTo + " is Ready and needs no further restart, release " + lock + " by hand: " + byHand + "."
+			conditions := []string{ControlPlaneIsComplete, node.RenamedTo + " is Ready and needs no further restart"}
+			text = "Unless the hostname is restored, the machine will never give up its lock. " + releaseAfter(conditions, lock+" by hand: "+byHand+".")
 		case node.ControlPlane:
 			text = "Keep " + lock + " until the machine of " + node.Name + " is repaired or replaced, " +
 				"because the reboot of another member could cost the control plane its majority."
 		case node.Ready.Reports() || node.AgentRuns:
 			text = "Keep " + lock + ", and repair " + node.Name + ". Its machine is on, so it may still be using the lock."
 		default:
-			text = "Leave the lock " + WhileControlPlaneIsIncomplete + ". Also rule out that its next holder would fail in the same way, " +
-				"for example because of a bad update. Then, if the Node " + node.Name + " is to stay, release " + lock + " by hand: " + byHand +
-				". Once the machine is back, uncordon " + node.Name + " yourself."
+			conditions := []string{
+				ControlPlaneIsComplete,
+				"the lock's next holder would not fail in the same way, for example because of a bad update",
+				"the Node " + node.Name + " is to stay. You will have to uncordon it yourself once its machine is back",
+			}
+			text = releaseAfter(conditions, lock+" by hand: "+byHand+".")
 		}
 		locks = append(locks, Advice{Text: text})
 	}
 	return locks
 }
 
-func askAboutHolder(node *scan.Node, name string) string {
-	if wasNode(node, name) {
-		return ""
-	}
-	return "Only you can tell whether " + name + " was a node of this cluster. If it was not, someone may have taken the lock by hand, so ask them first. "
-}
-
 // release returns the conditions for a sweep of the item's target. It names all of the node's locks there, because one sweep
-// releases them together. doubt is the result of askAboutHolder, or empty.
-func release(node *scan.Node, item *scan.Item, doubt string) string {
-	const ifGone = "A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release "
+// releases them together. unverified is the name that the sweep takes for a Node's on the user's word, or empty.
+func release(node *scan.Node, item *scan.Item, unverified string) string {
 	if !item.IsLock {
-		return ifGone + item.RequiredArgument + ":"
+		return "A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release " + item.RequiredArgument + ":"
 	}
 	var locks []string
 	for _, other := range node.Items {
@@ -382,11 +385,16 @@ func release(node *scan.Node, item *scan.Item, doubt string) string {
 			locks = append(locks, "the "+other.Lock().String())
 		}
 	}
-	membership := "If " + node.Name + " was a member, replace it first. "
+	membership := "If " + node.Name + " was a member, replace it first"
 	if node.ControlPlane {
-		membership = node.Name + " was a member, so replace it first. "
+		membership = node.Name + " was a member, so replace it first"
 	}
-	return "Leave the lock " + WhileControlPlaneIsIncomplete + ". " + membership + doubt + ifGone + phrase.List(locks, maxListedNames) + ":"
+	conditions := []string{ControlPlaneIsComplete + ". " + membership}
+	if unverified != "" && !wasNode(node, unverified) {
+		conditions = append(conditions, unverified+" was a node of this cluster. If not, someone may have taken the lock by hand, so ask them")
+	}
+	conditions = append(conditions, "the machine of "+node.Name+" is gone, and not rebooting")
+	return releaseAfter(conditions, phrase.List(locks, maxListedNames)+":")
 }
 
 // forGuesses returns the steps for the locations that discovery has found.

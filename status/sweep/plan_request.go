@@ -2,7 +2,6 @@ package sweep
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -32,9 +31,9 @@ type Request struct {
 	DefaultGracePeriod time.Duration
 }
 
-// Select adjusts the targets in place, and divides them into those to sweep and those that need a sweep of their own. There is a
-// warning for each grace period that it shortens.
-func (r Request) Select(targets []status.Target) (included, skipped []status.Target, warnings []string) {
+// Select adjusts the targets in place, and divides them into those to sweep and those that need a sweep of their own. shortened has
+// the targets whose grace period it has replaced with the default, as they were before.
+func (r Request) Select(targets []status.Target) (included, skipped, shortened []status.Target) {
 	for i := range targets {
 		target := &targets[i]
 		target.MaxStale = cmp.Or(r.MaxStale, target.MaxStale)
@@ -43,8 +42,7 @@ func (r Request) Select(targets []status.Target) (included, skipped []status.Tar
 		}
 		waitsLong := IsSweptOnlyByName(target, r.DefaultGracePeriod)
 		if waitsLong && r.NamesTargets && len(target.Nodes) > 0 {
-			warnings = append(warnings, fmt.Sprintf("with --node, %s waits for %s instead of %s; make sure that the machine is gone, and not rebooting",
-				target.Name, r.DefaultGracePeriod, target.GracePeriod))
+			shortened = append(shortened, *target)
 			target.GracePeriod = r.DefaultGracePeriod
 		}
 		if waitsLong && !r.NamesTargets && target.Mode == status.Enforce {
@@ -53,7 +51,7 @@ func (r Request) Select(targets []status.Target) (included, skipped []status.Tar
 			included = append(included, *target)
 		}
 	}
-	return included, skipped, warnings
+	return included, skipped, shortened
 }
 
 // CountRemaining returns the number of entries or objects that a sweep of the given nodes has left, and that were not meant to stay.

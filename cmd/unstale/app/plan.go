@@ -164,11 +164,12 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 	}
 	var reported []string
 	for _, report := range plan.Reports {
+		target := c.target(report.Target)
 		if report.Stale > 0 && report.Mode != status.Enforce {
-			reported = append(reported, report.Target)
+			reported = append(reported, argumentFor(target))
 		}
-		if target := c.target(report.Target); report.Stale > 0 && target.Lock {
-			c.addWarning(fmt.Errorf("leave the lock of %s %s", argumentFor(target), advice.WhileControlPlaneIsIncomplete))
+		if report.Stale > 0 && target.Lock {
+			c.addWarning(fmt.Errorf("before a sweep releases the lock of %s, check that %s", argumentFor(target), advice.ControlPlaneIsComplete))
 		}
 	}
 	if paused := pausedReports(c.freshReports()); len(paused) > 0 && !c.cfg.Paused {

@@ -193,6 +193,8 @@ func TestKuredPresetFindsAnyRelease(t *testing.T) {
 	framework.Equal(t, counts.Counts, v1alpha1.Counts{Live: counts.Live, Unverified: 1})
 	runCLI(t, kubeconfig).expect(t, exitOK, "lost-1  not found", "ops-kured").expectAbsent(t, "Possibly stale", "rebooting", "paused", "--node")
 	runCLI(t, "why", "lost-1", kubeconfig).expect(t, exitOK, "ops-kured", "unstale sweep kured --node=lost-1 ").expectAbsent(t, "/rebooting", "paused")
+	runCLI(t, "sweep", "kured", "--node=lost-1", "--dry-run", kubeconfig).
+		expect(t, exitOK, "the sweep of kured waits for", "before a sweep releases the lock of kured, check that no member")
 	runCLI(t, "plan", "kured", "--trusted", "-o", "json", kubeconfig).expect(t, exitOK, "ops-kured", "NodeNotFound").expectAbsent(t, `"idle"`)
 }
 

@@ -105,8 +105,11 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	request := sweep.Request{Reviewed: !o.yes, NamesTargets: len(args) > 0, MaxStale: int(maxStale), DefaultGracePeriod: c.cfg.GracePeriod.Duration}
-	included, tooSlow, warnings := request.Select(c.targets)
-	c.warnings = append(c.warnings, warnings...)
+	included, tooSlow, shortened := request.Select(c.targets)
+	for _, target := range shortened {
+		c.addWarning(fmt.Errorf("with --node, the sweep of %s waits for %s instead of %s; make sure that the machine is gone, and not rebooting",
+			argumentFor(&target), request.DefaultGracePeriod, target.GracePeriod))
+	}
 
 	// A real sweep needs watches, to notice a node that comes back during the grace period.
 	if o.isDryRun() {
@@ -145,7 +148,7 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, included, skipped []status.
 	}
 	for i, report := range skippedPlan.Reports {
 		if report.State.Failed() {
-			c.addWarning(fmt.Errorf("skipped %s (%s), because its grace period is %s", report.Target, report.State, skipped[i].GracePeriod))
+			c.addWarning(fmt.Errorf("skipped %s (%s), because its grace period is %s", argumentFor(&skipped[i]), report.State, skipped[i].GracePeriod))
 		}
 	}
 	hints := c.explainKeptLocks(skippedPlan.Reports)

@@ -252,7 +252,7 @@ func TestWhyDuringIncident(t *testing.T) {
 		const release, keep, parked = "release the lock of DaemonSet default/kured by hand", "Keep the lock", `annotations: {unstale.dev/keep: "true"}`
 		why("locker").expect(t, exitOK, "kubectl delete node locker", "More advice follows")
 		nodeWith(parked, "locker", "Unknown", time.Hour)
-		why("locker").expect(t, exitOK, "Next step: Leave the lock while a member of the control plane has failed", release, "weave.works/kured-node-lock", "uncordon").expectAbsent(t, "unstale sweep")
+		why("locker").expect(t, exitOK, "Next step: (1) Check that no member of the control plane has failed", release, "weave.works/kured-node-lock", "uncordon").expectAbsent(t, "unstale sweep")
 		nodeWith(parked, "locker", "Unknown", time.Second)
 		why("locker", "-o", "wide").expectAbsent(t, release, keep)
 		nodeWith(parked, "locker", "False", time.Hour)
@@ -298,17 +298,17 @@ func TestOnlyItsOwnSweepReleasesTheLockOfAServer(t *testing.T) {
 			}
 		}
 	}
-	const caution = "while a member of the control plane has failed"
+	const caution = "no member of the control plane has failed"
 
 	follow(f.run())
 	f.expectKeys("gone-c n0 n1")
-	f.run("why", "gone-b").expect(t, exitOK, "Next step: Leave the lock "+caution, "If gone-b was a member", "sweep slots --node=gone-b")
+	f.run("why", "gone-b").expect(t, exitOK, "Next step: (1) Check that "+caution, "If gone-b was a member", "sweep slots --node=gone-b")
 	f.sweep("slots", "--node=gone-b", "--dry-run").expect(t, exitOK, caution).expectAbsent(t, "gone-a")
 	f.sweep("slots").expect(t, exitOK, "ControlPlaneLock")
 	framework.Equal(t, holders(), []string{"gone-a"})
 
 	f.configure("entries:\n" + f.widgetTarget(crd, "slots", "paths: [{path: status.nodes}], lock: true, gracePeriod: 1h"))
 	f.run("plan").expect(t, exitOK, "that target and --node", "unstale why gone-a")
-	follow(f.run("why", "gone-a").expect(t, exitOK, "Next step: Leave the lock "+caution, "gone-a was a member, so"))
+	follow(f.run("why", "gone-a").expect(t, exitOK, "Next step: (1) Check that "+caution, "gone-a was a member, so"))
 	framework.Equal(t, len(holders()), 0)
 }
