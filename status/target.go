@@ -56,9 +56,9 @@ type Target struct {
 	// Trusted declares that every name that the target finds is a node name. Otherwise, only names that were observed
 	// as Nodes are removed.
 	Trusted bool `json:"trusted,omitempty"`
-	// ReportOnly marks a target that is never enforced or swept, so the state of deleted nodes counts as blocked. It is
-	// required if the target could delete Pods, StatefulSets, Namespaces, PersistentVolumes, PersistentVolumeClaims or
-	// VolumeAttachments.
+	// ReportOnly marks a target that is never enforced or swept with this configuration, so the state of deleted nodes counts
+	// as blocked. A sweep without `--config` uses the built-in presets instead. ReportOnly is required for the objects and
+	// finalizers of Pods, StatefulSets, Namespaces, PersistentVolumes, PersistentVolumeClaims and VolumeAttachments.
 	ReportOnly bool `json:"reportOnly,omitempty"`
 	// GracePeriod is how long an entry or object must be stale before it is removed, from 1s to 1h. Defaults to the file's
 	// top-level value, or in Go to 1m.

@@ -36,9 +36,9 @@ type Config struct {
 	SweepInterval metav1.Duration `json:"sweepInterval"`
 	// GracePeriod is how long an entry or object must be stale before it is removed, from 1s to 1h. Defaults to 1m.
 	GracePeriod metav1.Duration `json:"gracePeriod"`
-	// MaxStale makes agents wait for an hour if more than this share, and at least five, of a resource's entries or a
-	// target's objects are stale. They also wait if the number of Nodes drops by as much within an hour. It ranges from 1%
-	// to 100%, and defaults to 50%.
+	// MaxStale makes agents wait for an hour if more than this share, and at least five, of the nodes in a resource are gone, or
+	// of a target's objects are stale. They also wait if they see the number of Nodes drop by as much within an hour. It ranges
+	// from 1% to 100%, and defaults to 50%.
 	MaxStale Percent `json:"maxStale"`
 	// MaxRemovals limits the nodes whose entries a resource loses in 10 seconds, or the objects that a target loses, from
 	// 1 to 4500. Defaults to 50. One batch has at most 100.

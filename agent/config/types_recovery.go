@@ -42,7 +42,8 @@ type Confirmation string
 
 // Valid values of Confirmation.
 const (
-	// ConfirmInfrastructure requires that the Node's infrastructure object was deleted.
+	// ConfirmInfrastructure requires that the Node's infrastructure object was deleted. For the taint, the cloud provider's shutdown
+	// taint also suffices.
 	ConfirmInfrastructure Confirmation = "Infrastructure"
 	// ConfirmLabel also accepts the opt-in label, if the Node has no known infrastructure object.
 	ConfirmLabel Confirmation = "Label"

@@ -40,7 +40,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "TooManyStale",
-			Meaning: "The share of stale entries, or the drop in Nodes within an hour, exceeds `maxStale` and involves at least five nodes, so agents hold the removals for an hour, or longer for an old backlog.",
+			Meaning: "At least five nodes are gone, and their share of a resource's nodes, or of the Nodes that agents saw within an hour, exceeds `maxStale`. Agents therefore hold the removals, usually for an hour.",
 			Advice:  "Check that the Nodes were deleted on purpose. To remove the entries now, run `unstale sweep`.",
 		},
 		{
@@ -60,7 +60,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "NoEligibleAgents",
-			Meaning: "No agent can be elected, because none can read Nodes.",
+			Meaning: "No agent can be elected, because none can read Nodes quickly enough, or because the agents' Service lists none of them.",
 			Advice:  "Resolve the error in the message.",
 		},
 		{

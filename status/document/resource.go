@@ -15,7 +15,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
-// KeepAnnotation protects an object and all of its entries when set to "true".
+// KeepAnnotation excludes an object and all of its entries from cleanup when set to "true". Kubernetes still deletes the
+// object together with its owner.
 const KeepAnnotation = "unstale.dev/keep"
 
 // IsKept reports whether an object with these annotations is protected by KeepAnnotation.

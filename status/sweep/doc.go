@@ -8,11 +8,11 @@
 //
 //   - The mode is Enforce, and no annotation, finalizer or owner protects the item.
 //   - Its name is exactly that of a deleted Node, or the target is trusted.
-//   - For a full grace period, no Node, alias or gossip member had that name, and the item did not change. A relist
-//     restarts the period, and nothing is removed while the watch fails.
+//   - For a full grace period, no Node, alias or gossip member had that name, and no read found the item changed. A
+//     relist restarts the period, and nothing is removed while the watch fails.
 //   - Any maxStale hold has expired.
 //   - A consistent list of Nodes agrees, which started after the period did, and ended within the last minute.
-//   - A GET of the Node returned NotFound, and started at most 6s before the write completes.
+//   - A GET of the Node returned NotFound, and started at most 6s before the write's deadline.
 //   - Its undo record has been written, and the preconditions of the write hold.
 //
 // There are three ways in, which all read and classify items with read.go and decide.go:

@@ -46,7 +46,8 @@ func (s *snapshot) countForMaxStale(it *item, target *status.Target) {
 
 // applyHold delays the removal of the stale items if their share, or the drop in the number of Nodes within
 // HoldDuration, exceeds maxStale. A hold ends HoldDuration after the Node was deleted or, if that time is unknown, after
-// the item was first found stale. A started hold continues even if the share drops, or the key gets another owner.
+// the item was first found stale. A started hold continues even if the share drops. If the deletion time is known, it also
+// survives a reload or a change of owner.
 //
 // It returns the cause if any item is held beyond its grace period, and otherwise "".
 func (r *run) applyHold(stale []*item) string {

@@ -37,8 +37,8 @@ func newAgentCommand(global *globalOptions) *cobra.Command {
 		Long: `Run the agent of one node. Agents discover each other through gossip, and elect
 an owner for each resource.
 
-The configuration file is reloaded when it changes. An invalid change is
-reported and ignored.
+The configuration file is reloaded when it changes. An invalid change pauses the
+agent until the file is valid again.
 
 On SIGTERM or SIGINT, the agent clears its own entries and exits within 58
 seconds. A second signal exits immediately. The exit code is 1 if the agent

@@ -70,8 +70,8 @@ By default, it evaluates all presets whose resources are installed, or all
 targets of --config. For a resource without a preset, run init first.
 
 If --config enables nodeRecovery, the plan includes the earliest action for each
-unhealthy Node. It assumes that the Node's agent is down and that its Lease is
-not renewed, which only agents can verify.
+unhealthy Node. It assumes that gossip does not reach the Node's agent and that
+its Lease is not renewed, which only agents can verify.
 
 The exit code is 1 if a target could not be evaluated completely.`,
 		Example: `  unstale plan

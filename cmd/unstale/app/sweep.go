@@ -36,12 +36,14 @@ seconds by default. Then remove the approved entries and objects that are still
 stale and unchanged. Each removal is first saved to an undo file. This command
 needs no agents, and is safe to interrupt and repeat.
 
-By default, it sweeps all presets whose resources are installed, or all targets
-of --config. A target that sets "reportOnly: true" is never swept.
+It sweeps the targets of --config, except those that set "reportOnly: true".
+Without --config, it sweeps the built-in presets whose resources are installed,
+whatever the agents' configuration says. To exclude a resource from every sweep,
+annotate it with unstale.dev/keep=true.
 
-A target with a grace period of more than 5 minutes is swept only if you name
-it. For example, "sweep kured" waits for an hour before it releases kured's
-lock. If you also pass --node, it waits only for the default grace period.
+A target whose grace period exceeds both 5 minutes and the default is swept only
+if you name it. For example, "sweep kured" waits for an hour before it releases
+kured's lock. If you also pass --node, it waits only for the default period.
 
 --node limits the sweep to one node, including its other names, such as its
 short name. It also tells unstale that exactly this name was a Node, and lets it
@@ -49,10 +51,10 @@ release the lock of a control plane Node. Every other check still applies.
 
 With --yes, nobody reviews the plan, so two more rules apply. If you pass
 --config, only what the file lists under "enforce" is removed, and nothing if it
-is paused. Also, a resource is skipped if more than half of its entries look
-stale and they belong to at least five nodes, or if agents are holding its
-removals. The other resources are cleaned, and the command exits with 1. Use
---max-stale to change the share.
+is paused. Also, a resource is skipped if more than half of the nodes in it, and
+at least five, are gone, or if agents saw those nodes go in a mass deletion
+within the last hour. The other resources are cleaned, and the command exits
+with 1. Use --max-stale to change the share.
 
 The exit code is also 1 if a target could not be swept completely. With --node,
 it is 1 if the Node exists, or if some of its state remains. State that is kept
@@ -70,7 +72,7 @@ on purpose, by unstale.dev/keep or by "reportOnly", does not count.`,
 	addShowAllFlag(cmd, &o.showAll)
 	flags := cmd.Flags()
 	flags.StringVar(&o.maxStale, "max-stale", "",
-		"With --yes, skip a resource if more than this `percentage` of its entries are stale and they belong to at least five nodes. Overrides maxStale, which is 50% by default")
+		"With --yes, skip a resource if more than this `percentage` of the nodes in it, and at least five, are gone. Overrides maxStale, which is 50% by default")
 	flags.IntVar(&o.batchSize, "batch-size", sweep.DefaultBatchSize, "Maximum number of nodes whose entries are removed in one request, from 1 to 100")
 	flags.StringVar(&o.undoFile, "undo-file", "",
 		"Path of the undo `file` to create, or - for standard output. Defaults to unstale-undo-TIME.jsonl")
