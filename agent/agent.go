@@ -236,7 +236,7 @@ func (a *Agent) start(ctx context.Context, stages *shutdownStages) error {
 }
 
 // getOwnNode has the ordinary timeout of a request. With the short one of GetMetadata, a datastore that stalls for seconds
-// would make every owner ineligible, and so restart all grace periods. Instead, it records whether the answer was quick.
+// would make every owner ineligible, and so restart all grace periods. It records quick answers for checkHealth.
 func (a *Agent) getOwnNode(ctx context.Context) error {
 	start := time.Now()
 	err := a.client.Get(ctx, kube.Ref{Resource: kube.Nodes, Name: a.opts.Node}, &struct{}{})

@@ -29,15 +29,15 @@ type Config struct {
 	// enabled presets, which stand for their targets, the names of targets, and `conntrack`, `service-backends`,
 	// `host-local`, `hns`, `hns-sets` and `nodeRecovery`. `"*"` covers all but the last two, even what is added later.
 	Enforce []string `json:"enforce,omitempty"`
-	// Paused is the emergency stop. While it is true, nothing is enforced. Running agents also pause while the file is
-	// invalid.
+	// Paused is the emergency stop. Once it has reached an agent, that agent enforces nothing. Running agents also pause
+	// while the file is invalid.
 	Paused bool `json:"paused,omitempty"`
 	// SweepInterval is the period between sweeps of a target, from 1s to 24h. Defaults to 5m.
 	SweepInterval metav1.Duration `json:"sweepInterval"`
 	// GracePeriod is how long an entry or object must be stale before it is removed, from 1s to 1h. Defaults to 1m.
 	GracePeriod metav1.Duration `json:"gracePeriod"`
-	// MaxStale makes agents wait for an hour if more than this share, and at least five, of the nodes in a resource are gone, or
-	// of a target's objects are stale. They also wait if they see the number of Nodes drop by as much within an hour. It ranges
+	// MaxStale is the share of a resource's nodes, or of a target's objects, that can be stale before agents wait for an hour.
+	// At least five must be stale. Agents also wait if they see the number of Nodes drop by as much within an hour. It ranges
 	// from 1% to 100%, and defaults to 50%.
 	MaxStale Percent `json:"maxStale"`
 	// MaxRemovals limits the nodes whose entries a resource loses in 10 seconds, or the objects that a target loses, from
@@ -84,7 +84,7 @@ type Gossip struct {
 	Insecure bool `json:"insecure"`
 	// Peers lists the agents to join, as host:port. An agent cleans up only while it sees at least half of them.
 	Peers []string `json:"peers,omitempty"`
-	// Service is a headless Service whose endpoints are the agents to join. It excludes peers.
+	// Service is a headless Service whose endpoints are the agents to join, each with its nodeName. It excludes peers.
 	Service *ServiceReference `json:"service,omitempty"`
 }
 

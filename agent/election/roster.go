@@ -93,7 +93,7 @@ func ServiceRoster(client *kube.Client, service types.NamespacedName, members fu
 		isListed := func(m *gossip.Member) bool { return roster.Expected.Has(m.Name) || roster.NotServing.Has(m.Name) }
 		if !slices.ContainsFunc(members(), isListed) {
 			return Roster{}, fmt.Errorf(
-				"the Service %s lists neither this agent nor any that it can reach; check that the Service exists and selects the agents' pods", service)
+				"the Service %s lists neither this agent nor any of its gossip peers; check that it exists and selects the agents' pods", service)
 		}
 		roster.NotServing = roster.NotServing.Difference(roster.Expected) // a node has two pods while one replaces the other
 		return roster, nil

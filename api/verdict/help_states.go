@@ -40,7 +40,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "TooManyStale",
-			Meaning: "At least five nodes are gone, and their share of a resource's nodes, or of the Nodes that agents saw within an hour, exceeds `maxStale`. Agents therefore hold the removals, usually for an hour.",
+			Meaning: "So many nodes are gone that it looks like a mass deletion: at least five, and more than the share in `maxStale`. Agents hold the removals, usually for an hour.",
 			Advice:  "Check that the Nodes were deleted on purpose. To remove the entries now, run `unstale sweep`.",
 		},
 		{

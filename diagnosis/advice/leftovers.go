@@ -364,7 +364,7 @@ func (a *Adviser) forLocksOfDownNode(node *scan.Node) (locks []Advice) {
 			conditions := []string{
 				ControlPlaneIsComplete,
 				"the lock's next holder would not fail in the same way, for example because of a bad update",
-				"the Node " + node.Name + " is to stay. You will have to uncordon it yourself once its machine is back",
+				"you want to keep the Node " + node.Name + ", which you will have to uncordon yourself after its repair",
 			}
 			text = releaseAfter(conditions, lock+" by hand: "+byHand+".")
 		}
