@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
@@ -66,10 +67,6 @@ func (a *Agent) checkHealth(ctx context.Context) error {
 	if err := a.getOwnNode(ctx); err != nil && !kube.IsNotFound(err) {
 		return kube.Explain(err, status.NodeRules()...)
 	}
-	if time.Since(a.lastQuickGet) > maxSlowTime {
-		return fmt.Errorf("reading a Node takes this agent more than %s, which is too slow to confirm a removal; "+
-			"check the load on the API server, and this node's connection to it", kube.CheckTimeout)
-	}
 
 	// A failed watch makes the agent ineligible, which stops the controller. It must stay so until watches work again.
 	var err error
@@ -79,5 +76,13 @@ func (a *Agent) checkHealth(ctx context.Context) error {
 		err = liveness.ProbeNodeWatch(ctx, a.client)
 	}
 	a.watchFailed.Store(err != nil)
-	return kube.Explain(err, status.NodeRules()...)
+	if err != nil {
+		return kube.Explain(err, status.NodeRules()...)
+	}
+
+	if time.Since(a.lastQuickGet) > maxSlowTime {
+		return fmt.Errorf("%w: reading a Node takes more than %s; check the load on the API server, and this node's connection to it",
+			election.ErrSlow, kube.CheckTimeout)
+	}
+	return nil
 }

@@ -42,7 +42,7 @@ type State struct {
 	// IsActive and IsPruner are true if this agent holds that rank, has settled, and has passed its checks.
 	IsActive, IsPruner bool
 	// WatchesNodes is true if this agent is active or a standby, or was so within the settle time. A standby is too young
-	// to own anything.
+	// or too slow to own anything.
 	WatchesNodes bool
 	// Ineligible explains why this agent cannot own anything, or is empty.
 	Ineligible string

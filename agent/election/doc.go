@@ -38,6 +38,7 @@
 // A failed check is repeated after retryInterval (2s). Only a second failure makes the agent ineligible, because a change
 // of owner restarts the grace periods. A 429 never does, and being in a minority does so at once. A slow answer from the
 // API server also brings the next check forward, but the agent's HealthCheck fails only after five minutes without a quick one.
+// An agent that is only slow goes on watching Nodes if it is in the top five of all members.
 //
 // An ineligible agent doubles the time between its checks, from retryInterval up to slowInterval (30s, or one second per
 // agent if that is more), so that all agents together send about one check per second to an API server that is in trouble.

@@ -3,6 +3,7 @@ package election
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math/rand/v2"
 	"reflect"
 	"slices"
@@ -226,6 +227,10 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 		state.IsActive = active
 		state.WatchesNodes = watcher
 		state.IsPruner = state.Pruner == e.opts.Node
+	}
+	if errors.Is(c.err, ErrSlow) {
+		// All other agents may be slow too, and a mass deletion that nobody watches may start no hold.
+		state.WatchesNodes = slices.Contains(gossip.Rank(namesOf(verified), activeSetKey, activeSetSize), e.opts.Node)
 	}
 	e.publishState(state)
 

@@ -28,6 +28,9 @@ const (
 	unreachableAfter = 2 * maxCheckInterval
 )
 
+// ErrSlow marks the error of a HealthCheck if the agent is too slow to be an owner, but can still watch Nodes.
+var ErrSlow = errors.New("this agent is too slow to confirm a removal")
+
 var errMinority = errors.New("this agent is in a minority")
 
 // slowInterval returns the longest time between the checks of an agent that owns nothing.

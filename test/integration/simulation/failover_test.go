@@ -148,15 +148,34 @@ func TestSlowAPIServer(t *testing.T) {
 		f.inject = nil
 		f.eventually(2*time.Minute, f.hasNoEntries("first"))
 
-		f.addNodes("unwatched")
 		f.addStaleEntries("second")
 		f.inject = slow
-		f.eventually(5*time.Minute+20*time.Second, f.isWatchedBy())
-		f.deleteNode("unwatched")
-		f.eventually(4*time.Minute, f.hasState(v1alpha1.NoEligibleAgents))
+		f.advance(5*time.Minute + 30*time.Second)
 		f.inject = nil
 		f.consistently(6*time.Minute, f.hasEntries("second"))
-		f.eventually(2*time.Minute, f.hasNoEntries("second", "unwatched"), f.hasEntries(nodes...), f.isReady)
+		f.eventually(3*time.Minute, f.hasNoEntries("second"), f.hasEntries(nodes...), f.isReady)
+	})
+}
+
+// TestSlowAgentsSeeMassDeletion replaces most Nodes while all agents are too slow to be elected. Only a watch shows that drop.
+func TestSlowAgentsSeeMassDeletion(t *testing.T) {
+	skipUnderRace(t)
+	runScenario(t, func(f *fixture) {
+		deleted := numbered("deleted", 12)
+		f.addNodes(deleted...)
+		nodes := f.startCluster(7)
+		f.inject = func(request) fault { return fault{delay: 3 * time.Second} }
+		f.eventually(12*time.Minute, f.hasState(v1alpha1.NoEligibleAgents))
+		for _, node := range deleted {
+			f.deleteNode(node)
+		}
+		f.advance(time.Minute)
+		f.addNodes(numbered("replacement", 12)...)
+		f.eventually(time.Minute, f.isWatchedBy(nodes[:5]...))
+
+		f.inject = nil
+		f.consistently(10*time.Minute, f.hasEntries(deleted...))
+		f.expect(f.hasState(v1alpha1.TooManyStale))
 	})
 }
 

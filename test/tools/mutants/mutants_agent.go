@@ -113,6 +113,8 @@ var agentMutants = []mutant{
 		"agent/readiness.go", "maxSlowTime = 5 *", "maxSlowTime = 3 *"},
 	{"slow: a slow answer brings the next check forward", simulation, "TestRareQuickAnswersKeepAnOwner",
 		"agent/agent.go", "a.elector.Recheck()", ""},
+	{"slow: ineligible agents still see a mass deletion", simulation, "TestSlowAgentsSeeMassDeletion",
+		"agent/election/elector.go", "errors.Is(c.err, ErrSlow)", "errors.Is(nil, ErrSlow)"},
 	{"only eligible agents are elected", election, "TestElect",
 		"agent/election/active_set.go", "!m.Eligible || ", ""},
 	{"young agents are eligible if none is old enough", election, "TestElect",
