@@ -262,9 +262,9 @@ func TestPriorityLevel(t *testing.T) {
 	s := apiserver.Start(t)
 	for _, namespace := range []string{s.Namespace(t), metav1.NamespaceSystem} {
 		objects := renderObjects(t, "config: {nodeRecovery: {}}", "--namespace", namespace)
-		for _, kind := range []string{"ServiceAccount", "PriorityLevelConfiguration", "FlowSchema"} {
-			applyKind(t, s, namespace, objects, kind)
-		}
+		applyKind(t, s, namespace, objects, "ServiceAccount")
+		applyKind(t, s, "", objects, "PriorityLevelConfiguration")
+		applyKind(t, s, "", objects, "FlowSchema")
 		s.Apply(t, namespace, "{apiVersion: v1, kind: ServiceAccount, metadata: {name: other}}")
 		level := s.Get(t, flowcontrolv1.SchemeGroupVersion.WithResource("prioritylevelconfigurations"), "", "unstale").GetUID()
 

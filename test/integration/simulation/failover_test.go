@@ -196,13 +196,18 @@ func TestRandomDelaysRestartNoGracePeriod(t *testing.T) {
 // in five minutes.
 func TestRareQuickAnswersKeepAnOwner(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		nodes := f.startCluster(1)
+		f.targetConfig = "gracePeriod: 15m"
+		f.usePeers(rankedNodes(1)...) // with the Service, an agent that is alone checks more often
+		f.startCluster(1)
+		f.addStaleEntries("deleted")
 		f.inject = func(req request) fault {
 			if req.action == "get nodes" && f.requests[req.action]%20 != 0 {
 				return fault{delay: 3 * time.Second}
 			}
 			return fault{}
 		}
-		f.consistently(15*time.Minute, f.isReady, f.isOwnedBy(nodes...))
+		f.advance(14 * time.Minute)
+		f.inject = nil
+		f.eventually(2*time.Minute, f.hasNoEntries("deleted"))
 	})
 }
