@@ -38,7 +38,7 @@ func newAgentCommand(global *globalOptions) *cobra.Command {
 an owner for each resource.
 
 The configuration file is reloaded when it changes. An invalid change pauses the
-agent until the file is valid again.
+agent's removals until the file is valid again.
 
 On SIGTERM or SIGINT, the agent clears its own entries and exits within 58
 seconds. A second signal exits immediately. The exit code is 1 if the agent

@@ -23,8 +23,8 @@ locations that have them. Its comments list the names without a Node. They are
 only possibly stale: they could be the nodes of another cluster, or history that
 is kept on purpose. The targets are therefore never trusted. Objects with a
 providerID, such as Karpenter's NodeClaims, get no target, because deleting one
-terminates its machine. Neither do objects of a kind that is found to own claims
-or volumes, nor what a preset only reports.
+terminates its machine. There is also no target for a kind that is found to own
+claims or volumes, or for what a preset only reports.
 
 For configmaps, only labels are searched. Each target is limited to one label in
 one namespace, because all products share that resource.

@@ -41,9 +41,9 @@ Without --config, it sweeps the built-in presets whose resources are installed,
 whatever the agents' configuration says. To exclude a resource from every sweep,
 annotate it with unstale.dev/keep=true.
 
-A target whose grace period exceeds both 5 minutes and the default is swept only
-if you name it. For example, "sweep kured" waits for an hour before it releases
-kured's lock. If you also pass --node, it waits only for the default period.
+A target with an unusually long grace period is swept only if you name it. For
+example, "sweep kured" has a grace period of an hour. If you also pass --node,
+it waits only for the default grace period.
 
 --node limits the sweep to one node, including its other names, such as its
 short name. It also tells unstale that exactly this name was a Node, and lets it
