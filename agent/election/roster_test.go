@@ -245,6 +245,14 @@ func TestServiceRoster(t *testing.T) {
 	framework.Equal(t, namesOf(verified), []string{"unready"})
 }
 
+// TestServiceRosterWithoutSlices verifies that the error names the Service.
+func TestServiceRosterWithoutSlices(t *testing.T) {
+	client, _ := serveSlices(t)
+	members := func() []*gossip.Member { return []*gossip.Member{{Name: "self"}} }
+	_, err := ServiceRoster(client, gossipService, members)(t.Context())
+	assertErrorContains(t, err, "Service ns/gossip lists neither this agent nor")
+}
+
 // TestPeerRoster verifies that each peer is expected once, under the address by which its member is known.
 func TestPeerRoster(t *testing.T) {
 	noDNS := &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {

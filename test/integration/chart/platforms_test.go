@@ -263,10 +263,9 @@ func TestPriorityLevel(t *testing.T) {
 	for _, namespace := range []string{s.Namespace(t), metav1.NamespaceSystem} {
 		objects := renderObjects(t, "config: {nodeRecovery: {}}", "--namespace", namespace)
 		applyKind(t, s, namespace, objects, "ServiceAccount")
-		applyKind(t, s, "", objects, "PriorityLevelConfiguration")
+		level := applyKind(t, s, "", objects, "PriorityLevelConfiguration")[0].GetUID()
 		applyKind(t, s, "", objects, "FlowSchema")
 		s.Apply(t, namespace, "{apiVersion: v1, kind: ServiceAccount, metadata: {name: other}}")
-		level := s.Get(t, flowcontrolv1.SchemeGroupVersion.WithResource("prioritylevelconfigurations"), "", "unstale").GetUID()
 
 		for _, account := range []string{"unstale", "unstale-pruner", "other"} {
 			api := s.Token(t, namespace, account, nil)

@@ -135,27 +135,20 @@ func TestBlockedGossipPort(t *testing.T) {
 // TestMinorityPartition verifies that the majority takes over all widgets during a partition. The agents in the
 // minority must become active again once the partition heals.
 func TestMinorityPartition(t *testing.T) {
-	for name, staticPeers := range map[string]bool{"Service": false, "static peers": true} {
-		t.Run(name, func(t *testing.T) {
-			runScenario(t, func(f *fixture) {
-				if staticPeers {
-					f.usePeers(rankedNodes(5)...)
-				}
-				nodes := f.startCluster(5)
+	runWithEachRoster(t, 5, func(f *fixture) {
+		nodes := f.startCluster(5)
 
-				// Two of the five agents are cut off.
-				f.network.Partition(nodes[:2]...)
-				degraded := f.hasState(v1alpha1.AgentsUnreachable)
-				f.eventually(2*time.Minute, f.isWatchedBy(nodes[2:]...), f.isOwnedBy(nodes[2:]...))
-				f.expectCleanup()
-				f.advance(2 * time.Minute)
-				f.consistently(3*time.Minute, degraded, f.isOwnedBy(nodes[2:]...))
+		// Two of the five agents are cut off.
+		f.network.Partition(nodes[:2]...)
+		degraded := f.hasState(v1alpha1.AgentsUnreachable)
+		f.eventually(2*time.Minute, f.isWatchedBy(nodes[2:]...), f.isOwnedBy(nodes[2:]...))
+		f.expectCleanup()
+		f.advance(2 * time.Minute)
+		f.consistently(3*time.Minute, degraded, f.isOwnedBy(nodes[2:]...))
 
-				f.network.Heal()
-				f.eventually(5*time.Minute, f.isReady, f.listsAgents(), f.isWatchedBy(nodes...), f.isOwnedBy(nodes...))
-			})
-		})
-	}
+		f.network.Heal()
+		f.eventually(5*time.Minute, f.isReady, f.listsAgents(), f.isWatchedBy(nodes...), f.isOwnedBy(nodes...))
+	})
 }
 
 // TestMinorityWaitsBeforeDroppingRows cuts off the reporter. The other agents cannot write the SweepReport, so they

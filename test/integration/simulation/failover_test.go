@@ -85,21 +85,6 @@ func TestStallsRestartNoGracePeriod(t *testing.T) {
 	})
 }
 
-// withTwoAgents runs test once with the Service, whose roster adds a request to a check, and once with static peers.
-func withTwoAgents(t *testing.T, targetConfig string, test func(f *fixture, nodes []string)) {
-	for name, staticPeers := range map[string]bool{"Service": false, "static peers": true} {
-		t.Run(name, func(t *testing.T) {
-			runScenario(t, func(f *fixture) {
-				f.targetConfig = targetConfig
-				if staticPeers {
-					f.usePeers(rankedNodes(2)...)
-				}
-				test(f, f.startCluster(2))
-			})
-		})
-	}
-}
-
 // TestSlowOwner delays all requests of one owner. It must hand over if, and only if, it cannot confirm a removal.
 func TestSlowOwner(t *testing.T) {
 	skipUnderRace(t)
@@ -113,7 +98,8 @@ func TestSlowOwner(t *testing.T) {
 		20 * time.Second:        true, // beyond the timeout of any request
 	} {
 		t.Run(delay.String(), func(t *testing.T) {
-			withTwoAgents(t, "", func(f *fixture, nodes []string) {
+			runWithEachRoster(t, 2, func(f *fixture) {
+				nodes := f.startCluster(2)
 				slow := widgetOwner(nodes, "widget-0")
 				f.inject = func(req request) fault {
 					if req.client == slow {
@@ -140,7 +126,9 @@ func TestSlowOwner(t *testing.T) {
 
 // TestSlowAPIServer delays all requests of all agents, for less and then for more than five minutes.
 func TestSlowAPIServer(t *testing.T) {
-	withTwoAgents(t, "gracePeriod: 6m", func(f *fixture, nodes []string) {
+	runWithEachRoster(t, 2, func(f *fixture) {
+		f.targetConfig = "gracePeriod: 6m"
+		nodes := f.startCluster(2)
 		slow := func(request) fault { return fault{delay: 3 * time.Second} }
 		f.addStaleEntries("first")
 		f.inject = slow
@@ -183,7 +171,9 @@ func TestSlowAgentsSeeMassDeletion(t *testing.T) {
 // confirm a removal.
 func TestRandomDelaysRestartNoGracePeriod(t *testing.T) {
 	skipUnderRace(t)
-	withTwoAgents(t, "gracePeriod: 1h", func(f *fixture, nodes []string) {
+	runWithEachRoster(t, 2, func(f *fixture) {
+		f.targetConfig = "gracePeriod: 1h"
+		nodes := f.startCluster(2)
 		rng := rand.New(rand.NewPCG(0, 0))
 		f.inject = func(request) fault { return fault{delay: randomDuration(rng, 4*time.Second)} }
 		f.addStaleEntries("deleted")

@@ -92,6 +92,17 @@ func runScenario(t *testing.T, test func(*fixture)) {
 	})
 }
 
+// runWithEachRoster runs a scenario once with the Service, and once with the n agents of startCluster(n) as static peers.
+func runWithEachRoster(t *testing.T, n int, test func(*fixture)) {
+	t.Run("Service", func(t *testing.T) { runScenario(t, test) })
+	t.Run("static peers", func(t *testing.T) {
+		runScenario(t, func(f *fixture) {
+			f.usePeers(rankedNodes(n)...)
+			test(f)
+		})
+	})
+}
+
 // close logs the trace if the test has failed, and stops all agents and gossip members.
 func (f *fixture) close() {
 	f.tracef("SweepReport: %s", mustMarshal(f.report.Status))
