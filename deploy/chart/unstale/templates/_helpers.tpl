@@ -104,6 +104,7 @@ unstale.settings returns a JSON object that summarizes the configuration for the
   writesAPI         whether config.enforce has a target of entries or objects, or node recovery, even while it is paused
   kernel            whether any kernel table is configured
   bpf               whether agents need access to BPF maps
+  stateDir          the host's directory for the journal of kernel scrubbing
   recovery          whether nodeRecovery is configured
 */}}
 {{- define "unstale.settings" -}}
@@ -123,6 +124,7 @@ unstale.settings returns a JSON object that summarizes the configuration for the
   "writesAPI" $enforcement.writesAPI
   "kernel" $tables.kernel
   "bpf" $tables.bpf
+  "stateDir" (($config.kernel).stateDir | default "/var/lib/unstale")
   "recovery" (kindIs "map" $config.nodeRecovery)) -}}
 {{- end -}}
 
