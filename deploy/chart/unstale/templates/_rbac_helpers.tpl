@@ -40,93 +40,129 @@ subjects:
 
 {{/*
 The following templates return the rules that belong in .namespace, which is empty for the cluster-wide rules. They also
-take .root, and the result of unstale.settings as .settings. TestRBAC compares them with the rules that the agent names
-in its errors.
+take .root, and the result of unstale.settings as .settings. TestRBAC compares the rules of targets and pruners with those that
+the agent names in its errors.
 */}}
 
+{{/* unstale.agentRules has what agents need regardless of their targets. */}}
 {{- define "unstale.agentRules" -}}
 {{- $config := .settings.config }}
-{{- if not .namespace }}
+{{- $isClusterRole := not .namespace }}
+{{- $isGossipNamespace := eq .namespace ((($config.gossip).service).namespace | default "") }}
+{{- if $isClusterRole }}
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
 # Its UID identifies the cluster.
 - {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
 - {apiGroups: [""], resources: [events], verbs: [create]}
-{{- with .settings.report }}
+  {{- with .settings.report }}
 - {apiGroups: [unstale.dev], resources: [sweepreports], resourceNames: [{{ quote . }}], verbs: [get]}
 - {apiGroups: [unstale.dev], resources: [sweepreports/status], resourceNames: [{{ quote . }}], verbs: [patch]}
-{{- end }}
-{{- if or ($config.http).secureMetrics (not (include "unstale.isPrivate" (($config.http).debugAddress | default ""))) }}
+  {{- end }}
+  {{- $exposesDebugEndpoint := not (include "unstale.isPrivate" (($config.http).debugAddress | default "")) }}
+  {{- if or $exposesDebugEndpoint ($config.http).secureMetrics }}
+  {{- /* These endpoints ask the API server who their client is, and whether it has access. */}}
 - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
 - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
-{{- end }}
-{{- else if eq .namespace ((($config.gossip).service).namespace | default "") }}
+  {{- end }}
+{{- else if $isGossipNamespace }}
+  {{- /* Agents find each other in the endpoints of the gossip Service. */}}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list]}
 {{- end }}
 {{- end -}}
 
+{{/* unstale.targetRules has what the targets and kernel tables need. It lets agents write to a target only while that is enforced. */}}
 {{- define "unstale.targetRules" -}}
+{{- $isClusterRole := not .namespace }}
 {{- range .settings.entries }}
-{{- $group := .resource.group | default "" }}
-{{- $resource := .resource.resource }}
-{{- if eq .namespace $.namespace }}
+  {{- $group := .resource.group | default "" }}
+  {{- $resource := .resource.resource }}
+  {{- $isEnforced := has .name $.settings.enforced }}
+  {{- if eq .namespace $.namespace }}
 # {{ .name }}
-{{- if and .namespace .names }}
+    {{- /* Agents list the resource unless they know the namespace and name of each object. resourceNames would deny that list. */}}
+    {{- if and .namespace .names }}
 - {apiGroups: [{{ quote $group }}], resources: [{{ quote $resource }}], resourceNames: {{ toJson .names }}, verbs: [get]}
-{{- else }}
+    {{- else }}
 - {apiGroups: [{{ quote $group }}], resources: [{{ quote $resource }}], verbs: [get, list]}
-{{- end }}
-{{- if has .name $.settings.enforced }}
+    {{- end }}
+    {{- if $isEnforced }}
 - {apiGroups: [{{ quote $group }}], resources: [{{ quote .patchedResource }}], {{ with .names }}resourceNames: {{ toJson . }}, {{ end }}verbs: [patch]}
-{{- end }}
-{{- end }}
-{{- if and (not $.namespace) (has .name $.settings.enforced) (contains "." $group) }}
+    {{- end }}
+  {{- end }}
+  {{- $mayHaveCRD := contains "." $group }}
+  {{- if and $isClusterRole $isEnforced $mayHaveCRD }}
+  {{- /* The CRD shows whether a patch through the target's API version would erase the fields of another version. */}}
 - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: [{{ print $resource "." $group | quote }}], verbs: [get]}
+  {{- end }}
 {{- end }}
-{{- end }}
+
 {{- range .settings.objects }}
-{{- if eq .namespace $.namespace }}
+  {{- if eq .namespace $.namespace }}
 # {{ .name }}
-{{- $verbs := ternary "list, get, delete" "list" (has .name $.settings.enforced) }}
+  {{- $isEnforced := has .name $.settings.enforced }}
+  {{- /* The plugin has the same rules, and gets each object for its undo record. That reveals no more than a list does. */}}
+  {{- $verbs := ternary "list, get, delete" "list" $isEnforced }}
 - {apiGroups: [{{ .resource.group | default "" | quote }}], resources: [{{ quote .resource.resource }}], verbs: [{{ $verbs }}]}
+  {{- end }}
 {{- end }}
-{{- end }}
-{{- if and (not .namespace) .settings.report .settings.writesAPI }}
+
+{{- $keepsHistory := and .settings.report .settings.writesAPI }}
+{{- if and $isClusterRole $keepsHistory }}
 # The history. After a pause, agents still save their last removals.
+  {{- /* They list and delete Removals to expire the old ones. */}}
 - {apiGroups: [unstale.dev], resources: [removals], verbs: [create{{ if not .settings.config.paused }}, list, delete{{ end }}]}
 {{- end }}
-{{- if and (not .namespace) .settings.kernel }}
+
+{{- if and $isClusterRole .settings.kernel }}
 # kernel tables
+  {{- /* Each agent watches the pods of its own node, but RBAC cannot restrict it to those. */}}
 - {apiGroups: [""], resources: [pods], verbs: [get, list, watch]}
+  {{- /* The Node has the pod CIDRs. */}}
 - {apiGroups: [""], resources: [nodes], verbs: [get]}
+  {{- /* The table service-backends follows the endpoints of all Services. */}}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
-{{- if .root.Values.windows.enabled }}
+  {{- if .root.Values.windows.enabled }}
+  {{- /* An HNS ACL must stay while its NetworkPolicy selects the pod that has the IP. */}}
 - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list]}
-{{- end }}
+  {{- end }}
 {{- end }}
 {{- end -}}
 
+{{/* unstale.prunerRules has what node recovery needs. */}}
 {{- define "unstale.prunerRules" -}}
 {{- $recovery := .settings.config.nodeRecovery }}
+{{- $isClusterRole := not .namespace }}
+{{- $isEnforced := has "nodeRecovery" .settings.enforced }}
+{{- $taints := ($recovery.taint).after }}
 {{- $prunes := ($recovery.prune).after }}
-{{- if and (not .namespace) (has "nodeRecovery" .settings.enforced) }}
+{{- if and $isClusterRole $isEnforced }}
+  {{- /* Even if tainting is disabled, pruners patch Nodes to remove the taints that they added earlier. */}}
 - {apiGroups: [""], resources: [nodes], verbs: [patch{{ if $prunes }}, delete{{ end }}]}
 {{- end }}
-{{- if or ($recovery.taint).after $prunes }}
-{{- if eq .namespace "kube-node-lease" }}
+
+{{- if or $taints $prunes }}
+  {{- if eq .namespace "kube-node-lease" }}
+  {{- /* These Leases are the kubelets' heartbeats. The election uses none. */}}
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get]}
-{{- end }}
-{{- if and (not .namespace) $prunes }}
+  {{- end }}
+  {{- if and $isClusterRole $prunes }}
+  {{- /* Before pruners delete a Node, they check for attached volumes, and for claims that are local to it. */}}
 - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [list]}
 - {apiGroups: [""], resources: [persistentvolumes], verbs: [list]}
-{{- end }}
-{{- if and (not .namespace) (not ($recovery.clusterAPI).kubeconfig) }}
+  {{- end }}
+
+  {{- /* The remaining objects show whether a machine is gone. Those with a kubeconfig are read with its credentials instead. */}}
+  {{- $hasLocalMachines := not ($recovery.clusterAPI).kubeconfig }}
+  {{- if and $isClusterRole $hasLocalMachines }}
 - {apiGroups: [cluster.x-k8s.io], resources: [machines], verbs: [get, list]}
+  {{- /* The wildcard is needed because each provider has its own resource, such as awsmachines. */}}
 - {apiGroups: [infrastructure.cluster.x-k8s.io], resources: ["*"], verbs: [get, list]}
-{{- end }}
-{{- range $recovery.infrastructure }}
-{{- if and (eq (.namespace | default "") $.namespace) (not .kubeconfig) }}
+  {{- end }}
+  {{- range $recovery.infrastructure }}
+    {{- $isInNamespace := eq (.namespace | default "") $.namespace }}
+    {{- if and $isInNamespace (not .kubeconfig) }}
 - {apiGroups: [{{ .resource.group | default "" | quote }}], resources: [{{ quote .resource.resource }}], verbs: [get, list]}
-{{- end }}
-{{- end }}
+    {{- end }}
+  {{- end }}
 {{- end }}
 {{- end -}}

@@ -1,3 +1,12 @@
+{{- /*
+There are three roles, whose rules are in _rbac_helpers.tpl:
+
+  NAME          what every agent needs
+  NAME-targets  what the targets and kernel tables need
+  NAME-pruner   what node recovery needs
+
+Only the pruners get the last one. They have their own ServiceAccount, so that a token from another node cannot delete Nodes.
+*/}}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- $name := include "unstale.fullname" . }}
 {{- $accounts := list $name }}
@@ -11,6 +20,8 @@ metadata:
   namespace: {{ quote $.Release.Namespace }}
   labels: {{- include "unstale.labels" $ | nindent 4 }}
 {{- end }}
+
+{{- /* Each role is rendered for every namespace in which it has rules. The empty namespace stands for the ClusterRole. */}}
 {{- $namespaces := list "" "kube-node-lease" ((($settings.config.gossip).service).namespace | default "") }}
 {{- range concat $settings.entries $settings.objects (($settings.config.nodeRecovery).infrastructure | default list) }}
 {{- $namespaces = append $namespaces (.namespace | default "") }}
