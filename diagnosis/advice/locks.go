@@ -1,0 +1,96 @@
+package advice
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/stuck"
+	"github.com/unstale/unstale/internal/phrase"
+)
+
+// ControlPlaneIsComplete continues "check that". It is the first condition of every release, because the next holder of a lock
+// like kured's reboots, and because without agents nothing shows whether a deleted Node was a member.
+const ControlPlaneIsComplete = "no member of the control plane has failed or awaits replacement, because another reboot could cost the majority"
+
+// releaseAfter numbers the conditions, each of which continues "check that", and ends with the release of what.
+func releaseAfter(conditions []string, what string) string {
+	var text strings.Builder
+	for i, condition := range conditions {
+		fmt.Fprintf(&text, "(%d) Check that %s. ", i+1, condition)
+	}
+	return text.String() + "Only then release " + what
+}
+
+// hasLocksInStep reports whether the advice for a Node's locks belongs in its next step. It cannot wait until the Node is deleted,
+// because nothing may then show that it was a member of the control plane, and the lock of a renamed host can look live.
+func hasLocksInStep(node *scan.Node) bool {
+	return node.NextStep != nil && (node.ControlPlane || node.RenamedTo != "")
+}
+
+// forLocksOfDownNode returns the advice for the locks that an existing Node blocks, which no sweep releases. It has no command,
+// because the checks take time, and a command would then release the lock of whichever node holds it.
+func (a *Adviser) forLocksOfDownNode(node *scan.Node) (locks []Advice) {
+	isRenamed := node.RenamedTo != ""
+	blocksLocks := isRenamed || slices.ContainsFunc(node.Blocks, func(b stuck.Blocked) bool { return b.Lock })
+	if !node.State.IsDown() || !blocksLocks {
+		return nil
+	}
+	for _, item := range node.Items {
+		if !item.IsLock {
+			continue
+		}
+		lock := "the " + item.Lock().String()
+		byHand := "delete that object if it still names " + item.Key
+		if item.Path != "" {
+			entry := cmp.Or(a.Target(item.Target).OnlyKey, "its entry")
+			byHand = "edit that object, and remove " + entry + " from " + item.Path + " if it still names " + item.Key
+		}
+		var text string
+		switch {
+		case isRenamed && !node.MayServeAPI:
+			conditions := []string{ControlPlaneIsComplete, node.RenamedTo + " is Ready and needs no further restart"}
+			text = "Unless the hostname is restored, the machine will never give up its lock. " + releaseAfter(conditions, lock+" by hand: "+byHand+".")
+		case node.ControlPlane:
+			text = "Keep " + lock + " until the machine of " + node.Name + " is repaired or replaced, " +
+				"because the reboot of another member could cost the control plane its majority."
+		case node.Ready.Reports() || node.AgentRuns:
+			text = "Keep " + lock + ", and repair " + node.Name + ". Its machine is on, so it may still be using the lock."
+		default:
+			conditions := []string{
+				ControlPlaneIsComplete,
+				"the lock's next holder would not fail in the same way, for example because of a bad update",
+				"you want to keep the Node " + node.Name + ", which you will have to uncordon yourself after its repair",
+			}
+			text = releaseAfter(conditions, lock+" by hand: "+byHand+".")
+		}
+		locks = append(locks, Advice{Text: text})
+	}
+	return locks
+}
+
+// release returns the conditions for a sweep of the item's target. It names all of the node's locks there, because one sweep
+// releases them together. unverified is the name that the sweep takes for a Node's on the user's word, or empty.
+func release(node *scan.Node, item *scan.Item, unverified string) string {
+	if !item.IsLock {
+		return "A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release " + item.RequiredArgument + ":"
+	}
+	var locks []string
+	for _, other := range node.Items {
+		if other.Target == item.Target {
+			locks = append(locks, "the "+other.Lock().String())
+		}
+	}
+	membership := "If " + node.Name + " was a member, replace it first"
+	if node.ControlPlane {
+		membership = node.Name + " was a member, so replace it first"
+	}
+	conditions := []string{ControlPlaneIsComplete + ". " + membership}
+	if unverified != "" && !wasNode(node, unverified) {
+		conditions = append(conditions, unverified+" was a node of this cluster. If not, someone may have taken the lock by hand, so ask them")
+	}
+	conditions = append(conditions, "the machine of "+node.Name+" is gone, and not rebooting")
+	return releaseAfter(conditions, phrase.List(locks, maxListedNames)+":")
+}
