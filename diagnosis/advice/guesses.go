@@ -7,7 +7,6 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/stuck"
 )
@@ -24,7 +23,7 @@ func objectsInQuestion(node *scan.Node, guesses []scan.Guess) (edited, deleted s
 		}
 	}
 	for _, item := range node.Items {
-		if item.IfNode.Verdict == verdict.Remove && !item.IsLock {
+		if isRemovedIfNode(&item) && !item.IsLock {
 			add(item.Object, item.Path == "")
 		}
 	}
@@ -83,6 +82,25 @@ func question(node *scan.Node, name string, guesses []scan.Guess) string {
 	return text + " Check that the " + noun + " belongs to this cluster: another cluster can have a node of the same name." + consequence
 }
 
+// forUnverifiedItems returns the sweeps that remove the node's unverified items, other than locks.
+func (a *Adviser) forUnverifiedItems(node *scan.Node, name string) (steps []Advice) {
+	for _, item := range a.itemsWithOwnSweep(node) {
+		if isRemovedIfNode(item) && !item.IsLock {
+			steps = append(steps, a.ownSweep(node, item, name))
+		}
+	}
+	targets := sets.New[string]()
+	for _, item := range node.Items {
+		if isRemovedIfNode(&item) && !a.needsOwnSweep(&item) {
+			targets.Insert(a.Target(item.Target).Argument)
+		}
+	}
+	if len(targets) > 0 {
+		steps = append(steps, Advice{"Review and confirm the removal:", []string{a.Sweep(append(sets.List(targets), "--node="+name)...)}})
+	}
+	return steps
+}
+
 // forGuesses returns the steps for the locations that discovery has found.
 func (a *Adviser) forGuesses(guesses []scan.Guess, name string) (steps []Advice) {
 	var resources, commands, others []string
@@ -114,9 +132,12 @@ func (a *Adviser) forGuesses(guesses []scan.Guess, name string) (steps []Advice)
 }
 
 // forMentions returns the steps for the finalizers that name the node, and that no guess covers. Once the other nodes have
-// removed their finalizers, nothing is left from which init could derive a pattern.
-func (a *Adviser) forMentions(mentions []scan.Mention, guesses []scan.Guess) (steps []Advice) {
-	for _, mention := range mentions {
+// removed their finalizers, nothing is left from which init could derive a pattern. It has no steps while the Node exists.
+func (a *Adviser) forMentions(node *scan.Node, guesses []scan.Guess) (steps []Advice) {
+	if !node.State.IsGone() {
+		return nil
+	}
+	for _, mention := range node.Mentions {
 		if mention.Finalizer != "" && mention.Terminating && !slices.ContainsFunc(guesses, func(g scan.Guess) bool { return g.Resource == mention.Resource }) {
 			step := removeFinalizer(mention.String(), mention.Kubectl("patch")[1:], mention.Finalizer, mention.FinalizerIndex, "")
 			steps = append(steps, Advice{step.Instruction, []string{a.Kubectl(step.Args)}})

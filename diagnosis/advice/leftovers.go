@@ -99,7 +99,7 @@ func (a *Adviser) forItem(node *scan.Node, item *scan.Item) string {
 	switch {
 	case item.IsLock && reason == verdict.UnknownName && !isNodeName(item.Key):
 		return nextStep + ": No Node can have this name, so someone has probably taken the lock by hand. Ask them to release it."
-	case reason == verdict.ControlPlaneLock: // forTargets has its sweep
+	case reason == verdict.ControlPlaneLock: // forLocks has its sweep
 		return ""
 	case item.Verdict != verdict.Keep || advice == "" || isOtherName:
 		return ""
@@ -123,69 +123,67 @@ func (a *Adviser) forItem(node *scan.Node, item *scan.Item) string {
 // other. result must be that of a scan for the name, and have been passed to Annotate.
 func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) {
 	node := result.Nodes[0]
-	locks, guesses := a.forTargets(node, name)
-	if !hasLocksInStep(node) {
-		locks = append(locks, a.forLocksOfDownNode(node)...)
-	}
-	removable := slices.DeleteFunc(slices.Clone(result.PossiblyStale), func(g scan.Guess) bool { return g.MayOwnStorage })
-	guesses = append(guesses, a.forGuesses(removable, name)...)
-	var releases []*stuck.Step
-	silence := " To leave the object as it is and silence the scan, annotate it with " + keepSetting + "."
-	sign := signOfLife(node)
-	if sign != "" {
-		guesses = nil
-	}
-	if isLost(node) {
-		guesses = append(guesses, a.forMentions(node.Mentions, result.PossiblyStale)...)
-		releases = forDeletions(result.HungDeletions, node.Mentions)
-		if len(guesses)+len(releases)+len(node.Items)+len(result.PossiblyStale) == 0 && len(node.Mentions) > 0 && node.NextStep == nil {
-			guesses = append(guesses, a.editByHand(node.Mentions))
-			silence = "" // a mention alone needs no attention, and the annotation would hide later leaks in the object
-		}
-	}
-
 	// rest continues the label, with a colon or a qualifier.
-	add := func(rest string, commands []string) {
+	add := func(rest string, commands ...string) {
 		label := nextStep
 		if len(all) > 0 || node.NextStep != nil {
 			label = "Later"
 		}
 		all = append(all, Advice{label + rest, commands})
 	}
+
 	mayHaveTarget := len(result.PossiblyStale) > 0 || (isLost(node) && len(node.Mentions) > 0)
 	if a.WhyWithAgentConfig != "" && mayHaveTarget {
-		add(": The agents may already have a target for this. Run the command again with their configuration:", []string{a.WhyWithAgentConfig})
+		add(": The agents may already have a target for this. Run the command again with their configuration:", a.WhyWithAgentConfig)
 		return all
 	}
+
 	seen := sets.New("")
 	for _, item := range node.Items {
 		if !seen.Has(item.Advice) {
 			seen.Insert(item.Advice)
-			add(strings.TrimPrefix(item.Advice, nextStep)+" See "+item.Object.String()+" above.", nil)
+			add(strings.TrimPrefix(item.Advice, nextStep) + " See " + item.Object.String() + " above.")
 		}
 	}
-	for _, lock := range locks {
-		add(": "+lock.Text, lock.Commands)
+	for _, lock := range a.forLocks(node, name) {
+		add(": "+lock.Text, lock.Commands...)
 	}
-	for _, step := range releases {
-		var commands []string
-		if step.Command != "" {
-			commands = []string{step.Command}
+
+	// Add new advice below this check, so that it is never given for state that a running machine is known to use.
+	if sign := signOfLife(node); sign != "" {
+		if node.State.IsGone() && node.NextStep == nil {
+			add(": " + sign)
 		}
-		add(": "+step.Instruction, commands)
+		return all
 	}
-	if sign != "" && node.State.IsGone() && node.NextStep == nil {
-		add(": "+sign, nil)
+
+	deletions := forDeletions(node, result.HungDeletions)
+	for _, deletion := range deletions {
+		add(": "+deletion.Text, deletion.Commands...)
 	}
+
+	const silence = " To leave the object as it is and silence the scan, annotate it with " + keepSetting + "."
+	var removable []scan.Guess
 	for _, guess := range result.PossiblyStale {
-		if guess.MayOwnStorage && sign == "" {
-			add(": "+guess.Manual.Instruction+silence, nil)
+		if guess.MayOwnStorage {
+			add(": " + guess.Manual.Instruction + silence)
+		} else {
+			removable = append(removable, guess)
 		}
 	}
+	guesses := slices.Concat(a.forUnverifiedItems(node, name), a.forGuesses(removable, name), a.forMentions(node, result.PossiblyStale))
 	if len(guesses) > 0 {
-		add(": "+question(node, name, removable)+silence, nil)
+		add(": " + question(node, name, removable) + silence)
+		return append(all, guesses...)
 	}
-	return append(all, guesses...)
+
+	isOnlyMentioned := len(node.Mentions) > 0 && len(deletions)+len(node.Items)+len(result.PossiblyStale) == 0
+	if isOnlyMentioned && node.State.IsGone() && node.NextStep == nil {
+		// There is nothing to silence: a mention alone needs no attention, and the annotation would hide later leaks in the object.
+		add(": " + question(node, name, nil))
+		return append(all, a.editByHand(node.Mentions))
+	}
+	return all
 }
 
 // isLost reports whether no Node has the name, and nothing shows that its machine is on.
@@ -209,43 +207,52 @@ func wasNode(node *scan.Node, name string) bool {
 	return node.State == stuck.Deleted && name == node.Name
 }
 
-// forTargets returns the sweeps that must name the node: those of locks, and those that remove other unverified items.
-func (a *Adviser) forTargets(node *scan.Node, name string) (locks, guesses []Advice) {
-	seen, targets := sets.New[string](), sets.New[string]()
-	for _, item := range node.Items {
-		target := a.Target(item.Target)
-		isGuess := item.IfNode.Verdict == verdict.Remove
-		switch {
-		case !isGuess && item.Class != v1alpha1.Stale && item.Reason != verdict.ControlPlaneLock:
-		case !target.SweptOnlyByName && !item.IsLock:
-			if isGuess {
-				targets.Insert(target.Argument)
-			}
-		case !seen.Has(item.Target):
-			seen.Insert(item.Target)
-			byName := []string{a.Sweep(target.Argument, "--node="+name)}
-			switch {
-			case !isGuess:
-				locks = append(locks, Advice{release(node, &item, ""), []string{a.Sweep(target.Argument, "--node="+cmp.Or(item.NodeName, item.Key))}})
-			case !item.IsLock:
-				guesses = append(guesses, Advice{release(node, &item, ""), byName})
-			case signOfLife(node) == "":
-				locks = append(locks, Advice{release(node, &item, name), byName})
-			}
-		}
-	}
-	if len(targets) > 0 {
-		guesses = append(guesses, Advice{"Review and confirm the removal:", []string{a.Sweep(append(sets.List(targets), "--node="+name)...)}})
-	}
-	return locks, guesses
+// isRemovedIfNode reports whether the item is unverified, and a sweep would remove it on the user's word that the name was a Node's.
+func isRemovedIfNode(item *scan.Item) bool { return item.IfNode.Verdict == verdict.Remove }
+
+// needsOwnSweep reports whether the item's target is swept apart from the others, because the user must check something first.
+func (a *Adviser) needsOwnSweep(item *scan.Item) bool {
+	return item.IsLock || a.Target(item.Target).SweptOnlyByName
 }
 
-// forDeletions returns the steps for the hung deletions in which no finalizer names the node.
-func forDeletions(deletions []scan.HungDeletion, mentions []scan.Mention) (steps []*stuck.Step) {
-	for _, d := range deletions {
-		if d.NextStep != nil && !slices.ContainsFunc(mentions, func(m scan.Mention) bool { return m.Object == d.Object && m.Finalizer != "" }) {
-			steps = append(steps, d.NextStep)
+// itemsWithOwnSweep returns, for each target that needs its own sweep, the first item that a sweep with --node would remove.
+func (a *Adviser) itemsWithOwnSweep(node *scan.Node) (items []*scan.Item) {
+	seen := sets.New[string]()
+	for _, item := range node.Items {
+		isRemovable := item.Class == v1alpha1.Stale || item.Reason == verdict.ControlPlaneLock || isRemovedIfNode(&item)
+		if isRemovable && a.needsOwnSweep(&item) && !seen.Has(item.Target) {
+			seen.Insert(item.Target)
+			items = append(items, &item)
 		}
+	}
+	return items
+}
+
+// ownSweep returns the sweep of the item's target for one name, under its conditions.
+func (a *Adviser) ownSweep(node *scan.Node, item *scan.Item, name string) Advice {
+	commands := []string{a.Sweep(a.Target(item.Target).Argument, "--node="+name)}
+	if item.IsLock {
+		return Advice{release(node, item, name), commands}
+	}
+	text := "A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release " + item.RequiredArgument + ":"
+	return Advice{text, commands}
+}
+
+// forDeletions returns the steps for the hung deletions in which no finalizer names the node. It has none while the Node exists.
+func forDeletions(node *scan.Node, deletions []scan.HungDeletion) (steps []Advice) {
+	if !node.State.IsGone() {
+		return nil
+	}
+	for _, d := range deletions {
+		hasNodeFinalizer := slices.ContainsFunc(node.Mentions, func(m scan.Mention) bool { return m.Object == d.Object && m.Finalizer != "" })
+		if d.NextStep == nil || hasNodeFinalizer {
+			continue
+		}
+		step := Advice{Text: d.NextStep.Instruction}
+		if d.NextStep.Command != "" {
+			step.Commands = []string{d.NextStep.Command}
+		}
+		steps = append(steps, step)
 	}
 	return steps
 }

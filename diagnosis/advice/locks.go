@@ -15,6 +15,25 @@ import (
 // like kured's reboots, and because without agents nothing shows whether a deleted Node was a member.
 const ControlPlaneIsComplete = "no member of the control plane has failed or awaits replacement, because another reboot could cost the majority"
 
+// forLocks returns the advice for the node's locks, unless its next step has that. It treats the stale items of a target that waits
+// long like locks. name is the one that the user has asked for.
+//
+// A sign of life rules out only the release of an unverified lock, because the removal rule has already judged the other sweeps.
+func (a *Adviser) forLocks(node *scan.Node, name string) (steps []Advice) {
+	for _, item := range a.itemsWithOwnSweep(node) {
+		switch {
+		case !isRemovedIfNode(item):
+			steps = append(steps, a.ownSweep(node, item, cmp.Or(item.NodeName, item.Key)))
+		case item.IsLock && signOfLife(node) == "":
+			steps = append(steps, a.ownSweep(node, item, name))
+		}
+	}
+	if !hasLocksInStep(node) {
+		steps = append(steps, a.forLocksOfDownNode(node)...)
+	}
+	return steps
+}
+
 // releaseAfter numbers the conditions, each of which continues "check that", and ends with the release of what.
 func releaseAfter(conditions []string, what string) string {
 	var text strings.Builder
@@ -71,12 +90,9 @@ func (a *Adviser) forLocksOfDownNode(node *scan.Node) (locks []Advice) {
 	return locks
 }
 
-// release returns the conditions for a sweep of the item's target. It names all of the node's locks there, because one sweep
-// releases them together. unverified is the name that the sweep takes for a Node's on the user's word, or empty.
-func release(node *scan.Node, item *scan.Item, unverified string) string {
-	if !item.IsLock {
-		return "A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release " + item.RequiredArgument + ":"
-	}
+// release returns the conditions for a sweep of a lock's target with --node=name. It names all of the node's locks there, because
+// one sweep releases them together.
+func release(node *scan.Node, item *scan.Item, name string) string {
 	var locks []string
 	for _, other := range node.Items {
 		if other.Target == item.Target {
@@ -88,8 +104,8 @@ func release(node *scan.Node, item *scan.Item, unverified string) string {
 		membership = node.Name + " was a member, so replace it first"
 	}
 	conditions := []string{ControlPlaneIsComplete + ". " + membership}
-	if unverified != "" && !wasNode(node, unverified) {
-		conditions = append(conditions, unverified+" was a node of this cluster. If not, someone may have taken the lock by hand, so ask them")
+	if isRemovedIfNode(item) && !wasNode(node, name) {
+		conditions = append(conditions, name+" was a node of this cluster. If not, someone may have taken the lock by hand, so ask them")
 	}
 	conditions = append(conditions, "the machine of "+node.Name+" is gone, and not rebooting")
 	return releaseAfter(conditions, phrase.List(locks, maxListedNames)+":")

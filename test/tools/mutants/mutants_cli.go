@@ -68,7 +68,7 @@ var cliMutants = []mutant{
 	{"the address of a Node is a sign of life", cli, "TestWhyDuringIncident/address",
 		"diagnosis/scan/cluster.go", "ParseAddr(n.Name); err == nil", "ParseAddr(n.Name); err != nil"},
 	{"a sign of life rules out guesses", steps, "TestForLeftovers/agent",
-		"diagnosis/advice/leftovers.go", "guesses = nil", ""},
+		"diagnosis/advice/leftovers.go", "+ sign)\n\t\t}\n\t\treturn all", "+ sign)\n\t\t}"},
 	{"a node whose agent runs is not tainted", steps, "TestNextStep/agent_with_a_pod",
 		"diagnosis/advice/rules.go", "&& f.AgentRuns", "&& false"},
 	{"a fresh report shows that a machine is on", cli, "TestWhyDuringIncident/agent",
