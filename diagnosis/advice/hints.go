@@ -25,8 +25,12 @@ type Removal struct {
 	IsPartial bool
 }
 
-// isSwept reports whether a sweep without arguments includes the item.
-func (a *Adviser) isSwept(item scan.Item) bool {
+// isSwept reports whether a suggested sweep includes the item. A sweep with --node spares the targets of locks, because the flag
+// would also release the lock of a control plane Node.
+func (a *Adviser) isSwept(item scan.Item, withNodeFlag bool) bool {
+	if item.IsLock && withNodeFlag {
+		return false
+	}
 	return item.Class == v1alpha1.Stale && !a.Target(item.Target).SweptOnlyByName
 }
 
@@ -35,7 +39,7 @@ func (a *Adviser) RemoveAll(result *scan.Result, wide bool) Removal {
 	var all Removal
 	var needFlag, others []*scan.Node
 	for _, node := range result.Nodes {
-		swept := slices.DeleteFunc(slices.Clone(node.Items), func(item scan.Item) bool { return !a.isSwept(item) || (item.IsLock && item.NeedsNodeFlag) })
+		swept := slices.DeleteFunc(slices.Clone(node.Items), func(item scan.Item) bool { return !a.isSwept(item, item.NeedsNodeFlag) })
 		if slices.ContainsFunc(swept, func(item scan.Item) bool { return item.NeedsNodeFlag }) {
 			needFlag = append(needFlag, node)
 		} else if slices.ContainsFunc(swept, func(item scan.Item) bool { return item.NodeName != "" }) {
@@ -68,12 +72,12 @@ func (a *Adviser) RemoveNode(node *scan.Node) Removal {
 }
 
 // removeNamed returns a sweep with --node. nameOf returns the value of that flag for an item, or "" to leave it out.
-// The sweep spares the targets of locks, because the flag would also release the lock of a control plane Node.
 func (a *Adviser) removeNamed(nodes []*scan.Node, nameOf func(scan.Item) string) (removal Removal) {
+	const withNodeFlag = true
 	targets, flags, leavesItems := sets.New[string](), sets.New[string](), false
 	for _, node := range nodes {
 		for _, item := range node.Items {
-			if target := a.Target(item.Target); a.isSwept(item) && !item.IsLock && nameOf(item) != "" {
+			if target := a.Target(item.Target); a.isSwept(item, withNodeFlag) && nameOf(item) != "" {
 				targets.Insert(target.Argument)
 				flags.Insert("--node=" + nameOf(item))
 				removal.Add(item.Entries, item.Path == "")

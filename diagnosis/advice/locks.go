@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/internal/phrase"
@@ -43,18 +44,30 @@ func releaseAfter(conditions []string, what string) string {
 	return text.String() + "Only then release " + what
 }
 
-// hasLocksInStep reports whether the advice for a Node's locks belongs in its next step. It cannot wait until the Node is deleted,
-// because nothing may then show that it was a member of the control plane, and the lock of a renamed host can look live.
-func hasLocksInStep(node *scan.Node) bool {
-	return node.NextStep != nil && (node.ControlPlane || node.RenamedTo != "")
+// locksCannotWait reports whether the advice for a Node's locks has to come before the Node is deleted. Nothing may then show that
+// it was a member of the control plane, and the lock of a renamed host can look live.
+func locksCannotWait(node *scan.Node) bool { return node.ControlPlane || node.RenamedTo != "" }
+
+// hasLocksInStep reports whether the advice for a Node's locks belongs in its next step.
+func hasLocksInStep(node *scan.Node) bool { return node.NextStep != nil && locksCannotWait(node) }
+
+func blocksLock(node *scan.Node) bool {
+	return slices.ContainsFunc(node.Blocks, func(b stuck.Blocked) bool { return b.Lock })
+}
+
+// ExplainsLock reports whether it is up to a step to say why one of the node's locks stays, so that the list of the node's
+// leftovers should omit the lock.
+func ExplainsLock(node *scan.Node, lock *scan.Item) bool {
+	hasOwnStep := isRemovedIfNode(lock) || (lock.Reason == verdict.NodeExists && locksCannotWait(node))
+	return hasOwnStep && blocksLock(node)
 }
 
 // forLocksOfDownNode returns the advice for the locks that an existing Node blocks, which no sweep releases. It has no command,
 // because the checks take time, and a command would then release the lock of whichever node holds it.
 func (a *Adviser) forLocksOfDownNode(node *scan.Node) (locks []Advice) {
 	isRenamed := node.RenamedTo != ""
-	blocksLocks := isRenamed || slices.ContainsFunc(node.Blocks, func(b stuck.Blocked) bool { return b.Lock })
-	if !node.State.IsDown() || !blocksLocks {
+	isStuck := isRenamed || blocksLock(node)
+	if !node.State.IsDown() || !isStuck {
 		return nil
 	}
 	for _, item := range node.Items {

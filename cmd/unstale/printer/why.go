@@ -238,9 +238,7 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 	for _, item := range node.Items {
 		location := strings.TrimSuffix(item.Object.String()+", "+item.Path, ", ")
 		if item.IsLock {
-			outlastsNode := item.Reason == verdict.NodeExists && (node.ControlPlane || node.RenamedTo != "")
-			hasOwnStep := item.IfNode.Verdict == verdict.Remove || outlastsNode
-			if hasOwnStep && slices.ContainsFunc(node.Blocks, func(b stuck.Blocked) bool { return b.Lock }) { // the step says why it stays
+			if advice.ExplainsLock(node, &item) {
 				continue
 			}
 			location = item.Lock().String()

@@ -142,7 +142,7 @@ var cliMutants = []mutant{
 	{"no deletion is offered for an indirect owner of storage", cli, "TestNoDeletionOfStorageOwners",
 		"diagnosis/scan/owners.go", "queue = append(queue, owner)", ""},
 	{"no hint releases the lock of a server", cli, "TestOnlyItsOwnSweepReleasesTheLockOfAServer",
-		"diagnosis/advice/hints.go", "&& !item.IsLock ", ""},
+		"diagnosis/advice/hints.go", "withNodeFlag = true", "withNodeFlag = false"},
 	{"no step stops a server before etcd was asked", steps, "TestEveryRuleSparesTheControlPlane",
 		"diagnosis/advice/rules.go", "return f.withMajorityCheck(step)", "return step"},
 }
