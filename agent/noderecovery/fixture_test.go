@@ -499,7 +499,7 @@ kind: VolumeAttachment
 metadata: {name: %s}
 spec: {attacher: a, nodeName: %s, source: {persistentVolumeName: pv}}
 `, name, node)
-	f.Cleanup(func() { f.server.Delete(f, volumeAttachments, "", name) })
+	f.Cleanup(func() { f.server.Delete(f, status.VolumeAttachments.GroupVersionResource, "", name) })
 }
 
 // renewLease applies a Node's Lease with the given renewTime, and deletes it when the test ends.

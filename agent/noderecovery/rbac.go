@@ -30,7 +30,7 @@ func Rules(o *Options) []kube.Rule {
 
 	rules = append(rules, kube.Allow(corev1.NamespaceNodeLease, leases.Group, leases.Resource, "get"))
 	if o.Policy.PruneAfter > 0 {
-		rules = append(rules, kube.Allow("", volumeAttachments.Group, volumeAttachments.Resource, "list"),
+		rules = append(rules, kube.Allow("", status.VolumeAttachments.Group, status.VolumeAttachments.Resource, "list"),
 			kube.Allow("", "", status.PersistentVolumes.Resource, "list"))
 	}
 

@@ -8,17 +8,13 @@ import (
 	"go.uber.org/zap"
 	coordinationv1 "k8s.io/api/coordination/v1"
 	corev1 "k8s.io/api/core/v1"
-	storagev1 "k8s.io/api/storage/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
 
-var (
-	leases            = coordinationv1.SchemeGroupVersion.WithResource("leases")
-	volumeAttachments = storagev1.SchemeGroupVersion.WithResource("volumeattachments")
-)
+var leases = coordinationv1.SchemeGroupVersion.WithResource("leases")
 
 const (
 	// Kind is the status.TargetReport.Kind of node recovery.

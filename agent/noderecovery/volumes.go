@@ -21,7 +21,7 @@ type nodeVolumes struct {
 func listVolumes(ctx context.Context, client *kube.Client, nodes []NodeView) *nodeVolumes {
 	opts := metav1.ListOptions{Limit: 10 * pageSize} // storage objects are much smaller than Nodes
 	attachments := map[string][]string{}
-	err := kube.Each(ctx, client, kube.Ref{Resource: volumeAttachments}, opts, func(a *storagev1.VolumeAttachment) error {
+	err := kube.Each(ctx, client, kube.Ref{Resource: status.VolumeAttachments.GroupVersionResource}, opts, func(a *storagev1.VolumeAttachment) error {
 		attachments[a.Spec.NodeName] = append(attachments[a.Spec.NodeName], a.Name)
 		return nil
 	})

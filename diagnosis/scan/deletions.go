@@ -33,8 +33,10 @@ func (t *tally) addDeletion(obj *object, names []ownName) {
 		return
 	}
 	meta := &obj.Metadata
+	terminating := newObject(t.resource, meta.Namespace, meta.Name)
+	terminating.Terminating = true
 	t.deletions = append(t.deletions, HungDeletion{
-		Object:     Object{Resource: t.resource.String(), Kind: t.resource.Kind, Namespace: meta.Namespace, Name: meta.Name, Terminating: true},
+		Object:     terminating,
 		Since:      meta.DeletionTimestamp.Time,
 		Finalizers: kube.FirstFinalizers(meta.Finalizers),
 		Node:       t.nodes.ownerAmong(names),
