@@ -22,17 +22,18 @@ func TestKeptEntries(t *testing.T) {
 
 	kept.update(sweepReports(first, entryCounts{removed: 1, kept: 3}))
 	kept.update(sweepReports(second, entryCounts{kept: 10}))
-	expect(13)
+	expect(3 + 10) // the kept entries of both IPs, without the removed one
+
 	failedCheck := sweepReports(first, entryCounts{kept: 2})
 	failedCheck[0].State = v1alpha1.Unavailable
 	kept.update(failedCheck)
-	expect(12)
+	expect(2 + 10) // a new count replaces that of the first IP, even if a check has failed
 
 	partial := sweepReports(first, entryCounts{kept: 1})
 	partial[0].Partial = true
 	kept.update(partial)
-	expect(12)
+	expect(2 + 10) // a table that was read only in part changes no count
 
 	pending = pending[:1]
-	expect(2)
+	expect(2) // the second IP is no longer pending, so its 10 are forgotten
 }
