@@ -128,7 +128,7 @@ var removalMutants = []mutant{
 	{"a list finds a Node that has returned", sweep, "TestStalledWatchRemovesNoLiveItem/returned_Node",
 		"status/liveness/list.go", "isCached := r != nil && r.live", "isCached := r != nil"},
 	{"a list finds hostname labels", sweep, "TestStalledWatchRemovesNoLiveItem/hostname",
-		"status/liveness/list.go", "t.nodes.add(node.Name, hostname)", "t.nodes.add(node.Name)"},
+		"status/liveness/list.go", "{corev1.LabelHostname: node.Labels[corev1.LabelHostname]}", "{}"},
 	{"a list finds changed hostname labels", sweep, "TestStalledWatchRemovesNoLiveItem/changed_hostname",
 		"status/liveness/list.go", "slices.Contains(r.names, hostname)", "true || slices.Contains(r.names, hostname)"},
 	{"an event during the list stops the write", sweep, "TestLateDeletionEvent",
