@@ -210,34 +210,6 @@ func wasNode(node *scan.Node, name string) bool {
 // isRemovedIfNode reports whether the item is unverified, and a sweep would remove it on the user's word that the name was a Node's.
 func isRemovedIfNode(item *scan.Item) bool { return item.IfNode.Verdict == verdict.Remove }
 
-// needsOwnSweep reports whether the item's target is swept apart from the others, because the user must check something first.
-func (a *Adviser) needsOwnSweep(item *scan.Item) bool {
-	return item.IsLock || a.Target(item.Target).SweptOnlyByName
-}
-
-// itemsWithOwnSweep returns, for each target that needs its own sweep, the first item that a sweep with --node would remove.
-func (a *Adviser) itemsWithOwnSweep(node *scan.Node) (items []*scan.Item) {
-	seen := sets.New[string]()
-	for _, item := range node.Items {
-		isRemovable := item.Class == v1alpha1.Stale || item.Reason == verdict.ControlPlaneLock || isRemovedIfNode(&item)
-		if isRemovable && a.needsOwnSweep(&item) && !seen.Has(item.Target) {
-			seen.Insert(item.Target)
-			items = append(items, &item)
-		}
-	}
-	return items
-}
-
-// ownSweep returns the sweep of the item's target for one name, under its conditions.
-func (a *Adviser) ownSweep(node *scan.Node, item *scan.Item, name string) Advice {
-	commands := []string{a.Sweep(a.Target(item.Target).Argument, "--node="+name)}
-	if item.IsLock {
-		return Advice{release(node, item, name), commands}
-	}
-	text := "A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release " + item.RequiredArgument + ":"
-	return Advice{text, commands}
-}
-
 // forDeletions returns the steps for the hung deletions in which no finalizer names the node. It has none while the Node exists.
 func forDeletions(node *scan.Node, deletions []scan.HungDeletion) (steps []Advice) {
 	if !node.State.IsGone() {

@@ -6,6 +6,9 @@ import (
 	"slices"
 	"strings"
 
+	"k8s.io/apimachinery/pkg/util/sets"
+
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/stuck"
@@ -33,6 +36,34 @@ func (a *Adviser) forLocks(node *scan.Node, name string) (steps []Advice) {
 		steps = append(steps, a.forLocksOfDownNode(node)...)
 	}
 	return steps
+}
+
+// needsOwnSweep reports whether the item's target is swept apart from the others, because the user must check something first.
+func (a *Adviser) needsOwnSweep(item *scan.Item) bool {
+	return item.IsLock || a.Target(item.Target).SweptOnlyByName
+}
+
+// itemsWithOwnSweep returns, for each target that needs its own sweep, the first item that a sweep with --node would remove.
+func (a *Adviser) itemsWithOwnSweep(node *scan.Node) (items []*scan.Item) {
+	seen := sets.New[string]()
+	for _, item := range node.Items {
+		isRemovable := item.Class == v1alpha1.Stale || item.Reason == verdict.ControlPlaneLock || isRemovedIfNode(&item)
+		if isRemovable && a.needsOwnSweep(&item) && !seen.Has(item.Target) {
+			seen.Insert(item.Target)
+			items = append(items, &item)
+		}
+	}
+	return items
+}
+
+// ownSweep returns the sweep of the item's target for one name, under its conditions.
+func (a *Adviser) ownSweep(node *scan.Node, item *scan.Item, name string) Advice {
+	commands := []string{a.Sweep(a.Target(item.Target).Argument, "--node="+name)}
+	if item.IsLock {
+		return Advice{release(node, item, name), commands}
+	}
+	text := "A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release " + item.RequiredArgument + ":"
+	return Advice{text, commands}
 }
 
 // releaseAfter numbers the conditions, each of which continues "check that", and ends with the release of what.
