@@ -18,7 +18,8 @@ func Rules(t *Target) []kube.Rule {
 	if t.Objects != nil {
 		rule := kube.Allow(t.Namespace, group, resource, "list")
 		if t.Mode == Enforce {
-			// The CLI gets each object for its undo record. That reveals no more than a list does.
+			// A get shows whether a deletion without a response has succeeded, and the CLI needs it for undo records.
+			// It reveals no more than a list does.
 			rule.Verbs = append(rule.Verbs, "get", "delete")
 		}
 		return []kube.Rule{rule}

@@ -19,10 +19,11 @@ import (
 // like kured's reboots, and because without agents nothing shows whether a deleted Node was a member.
 const ControlPlaneIsComplete = "no member of the control plane has failed or awaits replacement, because another reboot could cost the majority"
 
-// forLocks returns the advice for the node's locks, unless its next step has that. It treats the stale items of a target that waits
-// long like locks. name is the one that the user has asked for.
+// forLocks returns the advice for the node's locks, and for its stale items in other targets that need their own sweep. The
+// unverified items of those targets are left to forUnverifiedItems. name is the one that the user has asked for.
 //
-// A sign of life rules out only the release of an unverified lock, because the removal rule has already judged the other sweeps.
+// This advice comes before ForLeftovers checks for a sign of life. The removal rule has already judged the verified items, but
+// an unverified lock needs that check here.
 func (a *Adviser) forLocks(node *scan.Node, name string) (steps []Advice) {
 	for _, item := range a.itemsWithOwnSweep(node) {
 		switch {
@@ -75,29 +76,28 @@ func releaseAfter(conditions []string, what string) string {
 	return text.String() + "Only then release " + what
 }
 
-// locksCannotWait reports whether the advice for a Node's locks has to come before the Node is deleted. Nothing may then show that
-// it was a member of the control plane, and the lock of a renamed host can look live.
+// locksCannotWait reports whether the advice for a Node's locks has to come before the Node is deleted. Afterward, there may be no
+// record that it was a member of the control plane, and the lock of a renamed host can look live.
 func locksCannotWait(node *scan.Node) bool { return node.ControlPlane || node.RenamedTo != "" }
 
 // hasLocksInStep reports whether the advice for a Node's locks belongs in its next step.
 func hasLocksInStep(node *scan.Node) bool { return node.NextStep != nil && locksCannotWait(node) }
 
-func blocksLock(node *scan.Node) bool {
+func hasBlockingLock(node *scan.Node) bool {
 	return slices.ContainsFunc(node.Blocks, func(b stuck.Blocked) bool { return b.Lock })
 }
 
-// ExplainsLock reports whether it is up to a step to say why one of the node's locks stays, so that the list of the node's
-// leftovers should omit the lock.
+// ExplainsLock reports whether a step already covers one of the node's locks, so that the list of its leftovers can omit that lock.
 func ExplainsLock(node *scan.Node, lock *scan.Item) bool {
 	hasOwnStep := isRemovedIfNode(lock) || (lock.Reason == verdict.NodeExists && locksCannotWait(node))
-	return hasOwnStep && blocksLock(node)
+	return hasOwnStep && hasBlockingLock(node)
 }
 
 // forLocksOfDownNode returns the advice for the locks that an existing Node blocks, which no sweep releases. It has no command,
 // because the checks take time, and a command would then release the lock of whichever node holds it.
 func (a *Adviser) forLocksOfDownNode(node *scan.Node) (locks []Advice) {
 	isRenamed := node.RenamedTo != ""
-	isStuck := isRenamed || blocksLock(node)
+	isStuck := isRenamed || hasBlockingLock(node)
 	if !node.State.IsDown() || !isStuck {
 		return nil
 	}

@@ -68,7 +68,7 @@ func TestPodValuesReachBothKinds(t *testing.T) {
 		}
 	}
 
-	t.Run("no value is left out", func(t *testing.T) {
+	t.Run("every top-level key of values.yaml is listed", func(t *testing.T) {
 		text, err := os.ReadFile(filepath.Join(chartDir(t), "values.yaml"))
 		if err != nil {
 			t.Fatal(err)

@@ -44,11 +44,9 @@ take .root, and the result of unstale.settings as .settings. TestRBAC compares t
 the agent names in its errors.
 */}}
 
-{{/* unstale.agentRules has what agents need regardless of their targets. */}}
 {{- define "unstale.agentRules" -}}
 {{- $config := .settings.config }}
 {{- $isClusterRole := not .namespace }}
-{{- $isGossipNamespace := eq .namespace ((($config.gossip).service).namespace | default "") }}
 {{- if $isClusterRole }}
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
 # Its UID identifies the cluster.
@@ -60,17 +58,19 @@ the agent names in its errors.
   {{- end }}
   {{- $exposesDebugEndpoint := not (include "unstale.isPrivate" (($config.http).debugAddress | default "")) }}
   {{- if or $exposesDebugEndpoint ($config.http).secureMetrics }}
-  {{- /* These endpoints ask the API server who their client is, and whether it has access. */}}
+  {{- /* The debug and metrics endpoints ask the API server who their client is, and whether it has access. */}}
 - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
 - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
   {{- end }}
-{{- else if $isGossipNamespace }}
+{{- end }}
+
+{{- $gossipNamespace := (($config.gossip).service).namespace }}
+{{- if and $gossipNamespace (eq .namespace $gossipNamespace) }}
   {{- /* Agents find each other in the endpoints of the gossip Service. */}}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list]}
 {{- end }}
 {{- end -}}
 
-{{/* unstale.targetRules has what the targets and kernel tables need. It lets agents write to a target only while that is enforced. */}}
 {{- define "unstale.targetRules" -}}
 {{- $isClusterRole := not .namespace }}
 {{- range .settings.entries }}
@@ -100,7 +100,7 @@ the agent names in its errors.
   {{- if eq .namespace $.namespace }}
 # {{ .name }}
   {{- $isEnforced := has .name $.settings.enforced }}
-  {{- /* The plugin has the same rules, and gets each object for its undo record. That reveals no more than a list does. */}}
+  {{- /* If the response to a deletion is lost, agents get the object to see whether it is gone. */}}
   {{- $verbs := ternary "list, get, delete" "list" $isEnforced }}
 - {apiGroups: [{{ .resource.group | default "" | quote }}], resources: [{{ quote .resource.resource }}], verbs: [{{ $verbs }}]}
   {{- end }}
@@ -117,7 +117,7 @@ the agent names in its errors.
 # kernel tables
   {{- /* Each agent watches the pods of its own node, but RBAC cannot restrict it to those. */}}
 - {apiGroups: [""], resources: [pods], verbs: [get, list, watch]}
-  {{- /* The Node has the pod CIDRs. */}}
+  {{- /* The Node has the pod CIDRs. unstale.agentRules grants this too, but these rules mirror those of agent/kernel. */}}
 - {apiGroups: [""], resources: [nodes], verbs: [get]}
   {{- /* The table service-backends follows the endpoints of all Services. */}}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
@@ -128,7 +128,6 @@ the agent names in its errors.
 {{- end }}
 {{- end -}}
 
-{{/* unstale.prunerRules has what node recovery needs. */}}
 {{- define "unstale.prunerRules" -}}
 {{- $recovery := .settings.config.nodeRecovery }}
 {{- $isClusterRole := not .namespace }}
@@ -142,7 +141,7 @@ the agent names in its errors.
 
 {{- if or $taints $prunes }}
   {{- if eq .namespace "kube-node-lease" }}
-  {{- /* These Leases are the kubelets' heartbeats. The election uses none. */}}
+  {{- /* These Leases are the kubelets' heartbeats. */}}
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get]}
   {{- end }}
   {{- if and $isClusterRole $prunes }}
@@ -151,7 +150,7 @@ the agent names in its errors.
 - {apiGroups: [""], resources: [persistentvolumes], verbs: [list]}
   {{- end }}
 
-  {{- /* The remaining objects show whether a machine is gone. Those with a kubeconfig are read with its credentials instead. */}}
+  {{- /* The following resources show whether a machine is gone. They need no rule if they are read through a kubeconfig. */}}
   {{- $hasLocalMachines := not ($recovery.clusterAPI).kubeconfig }}
   {{- if and $isClusterRole $hasLocalMachines }}
 - {apiGroups: [cluster.x-k8s.io], resources: [machines], verbs: [get, list]}

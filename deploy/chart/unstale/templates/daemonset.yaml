@@ -8,7 +8,7 @@ One agent runs on every node. There is a DaemonSet for each component that is in
 The pod template must not depend on config.enforce or config.paused. An emergency stop would otherwise replace the pods, and
 agents with clearOnStop would clear their entries as they stop.
 
-A new value for pods also belongs in deployment.yaml. TestPodValuesReachBothKinds checks that.
+A new value for pods also belongs in deployment.yaml, and in the table of TestPodValuesReachBothKinds.
 */}}
 {{- if eq .Values.kind "DaemonSet" }}
 {{- $name := include "unstale.fullname" . }}
@@ -131,7 +131,7 @@ spec:
           {{- if $runtime }}
         - {name: runtime, mountPath: {{ quote $runtime.path }}, readOnly: true}
           {{- end }}
-          {{- /* The reservations belong to root, so removing them needs no capability. */}}
+          {{- /* host-local's IP reservations belong to root, so removing them needs no capability. */}}
           {{- range $i, $dir := $kernel.hostLocalNetworks }}
         - {name: host-local-{{ $i }}, mountPath: {{ quote $dir }}}
           {{- end }}
@@ -165,7 +165,7 @@ spec:
       - name: runtime
         hostPath: {path: {{ quote $runtime.path }}, type: {{ $runtime.type }}}
         {{- end }}
-        {{- /* On a new node, the agent starts before the plugin has created the directory. */}}
+        {{- /* On a new node, the agent starts before the CNI plugin has created the directory. */}}
         {{- range $i, $dir := $kernel.hostLocalNetworks }}
       - name: host-local-{{ $i }}
         hostPath: {path: {{ quote $dir }}, type: DirectoryOrCreate}

@@ -2,7 +2,7 @@
 There are three roles, whose rules are in _rbac_helpers.tpl:
 
   NAME          what every agent needs
-  NAME-targets  what the targets and kernel tables need
+  NAME-targets  what the targets and kernel tables need; agents may write to a target only while it is enforced
   NAME-pruner   what node recovery needs
 
 Only the pruners get the last one. They have their own ServiceAccount, so that a token from another node cannot delete Nodes.
