@@ -20,7 +20,7 @@ unstale.probes renders the probes of an agent's container. Arguments:
   readinessPath  the path of the readiness probe
 */}}
 {{- define "unstale.probes" -}}
-{{- $httpGet := dict "port" (regexFind "[0-9]+$" .address | atoi) "scheme" (ternary "HTTPS" "HTTP" (.https | default false)) -}}
+{{- $httpGet := dict "port" (regexFind "[0-9]+$" .address | atoi) "scheme" (ternary "HTTPS" "HTTP" (not (empty .https))) -}}
 {{- $host := regexReplaceAll ":[0-9]+$" .address "" | trimPrefix "[" | trimSuffix "]" -}}
 {{- if not (has $host (list "" "0.0.0.0" "::")) }}{{ $_ := set $httpGet "host" $host }}{{ end -}}
 readinessProbe:

@@ -84,7 +84,7 @@ spec:
         args: [agent, --config, /etc/unstale/unstale.yaml, --role, {{ $role }}, --log-level, {{ $.Values.logLevel | default "info" | quote }}]
         env: {{- include "unstale.env" $ | nindent 8 }}
         ports:
-        {{- $gossipPort := $settings.config.gossip.port | default 7947 | int }}
+        {{- $gossipPort := ($settings.config.gossip).port | default 7947 | int }}
         - {name: gossip, containerPort: {{ $gossipPort }}, protocol: TCP}
         - {name: gossip-udp, containerPort: {{ $gossipPort }}, protocol: UDP}
         {{- $http := $settings.config.http | default dict }}
@@ -117,7 +117,7 @@ spec:
         {{- $runtime := include "unstale.runtimeHostPath" $kernel | fromJson }}
         volumeMounts:
         - {name: config, mountPath: /etc/unstale, readOnly: true}
-        {{- if $settings.config.gossip.keyFile }}
+        {{- if ($settings.config.gossip).keyFile }}
         - {name: gossip, mountPath: /etc/unstale-gossip, readOnly: true}
         {{- end }}
         {{- if $mountsHost }}
@@ -141,7 +141,7 @@ spec:
       volumes:
       - name: config
         configMap: {name: {{ quote $name }}}
-      {{- if $settings.config.gossip.keyFile }}
+      {{- if ($settings.config.gossip).keyFile }}
       - name: gossip
         secret:
           secretName: {{ include "unstale.gossipSecretName" $ | quote }}
