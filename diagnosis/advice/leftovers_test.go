@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/storage"
 	"github.com/unstale/unstale/diagnosis/stuck"
@@ -12,12 +13,18 @@ import (
 
 // TestForLeftovers verifies when the advice for a name without a Node has commands.
 func TestForLeftovers(t *testing.T) {
-	adviser := &Adviser{Kubectl: func(args []string) string { return args[0] }}
+	adviser := &Adviser{
+		Target:  func(string) Target { return Target{} },
+		Sweep:   func(...string) string { return "sweep" },
+		Kubectl: func(args []string) string { return args[0] },
+	}
+	unverifiedLock := []scan.Item{{IsLock: true, IfNode: verdict.Decision{Verdict: verdict.Remove}}}
 	object := scan.Object{Resource: "widgets.example.com", Kind: "Widget", Name: "a", Terminating: true}
 	guess := []scan.Guess{{Resource: "pools.example.com", Manual: &scan.ManualStep{Commands: [][]string{{"edit"}}}}}
 	for _, tc := range []struct {
 		name           string
 		node           stuck.Node
+		items          []scan.Item
 		guesses        []scan.Guess
 		machine        bool
 		storage        []storage.Finding
@@ -26,6 +33,8 @@ func TestForLeftovers(t *testing.T) {
 		{name: "gone", guesses: guess, commands: "patch edit"},
 		{name: "agent", node: stuck.Node{AgentRuns: true}, guesses: guess, says: "agent is still running"},
 		{name: "reporting Node", node: stuck.Node{RenamedTo: "well"}, guesses: guess, says: "Node well"},
+		{name: "lock", items: unverifiedLock, commands: "sweep patch"},
+		{name: "lock and agent", node: stuck.Node{AgentRuns: true}, items: unverifiedLock, says: "agent is still running"},
 		{name: "machine", machine: true, says: "first end the machine"},
 		{name: "machine of a server", node: stuck.Node{ControlPlane: true}, machine: true, says: "etcd itself"},
 		{name: "machine with data", machine: true, storage: []storage.Finding{{Kept: true, Volume: &storage.LocalVolume{Claim: "shop/db"}}}, says: "claim shop/db is only on"},
@@ -33,7 +42,7 @@ func TestForLeftovers(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			tc.node.Name, tc.node.State = "w", stuck.NotFound
 			result := &scan.Result{
-				Nodes:         []*scan.Node{{Node: tc.node, Storage: tc.storage, Mentions: []scan.Mention{{Object: object}}}},
+				Nodes:         []*scan.Node{{Node: tc.node, Items: tc.items, Storage: tc.storage, Mentions: []scan.Mention{{Object: object}}}},
 				PossiblyStale: tc.guesses,
 				HungDeletions: []scan.HungDeletion{{Object: object, Finalizers: []string{"example.com/f"}, Machine: tc.machine}},
 			}

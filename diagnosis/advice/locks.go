@@ -87,7 +87,7 @@ func hasBlockingLock(node *scan.Node) bool {
 	return slices.ContainsFunc(node.Blocks, func(b stuck.Blocked) bool { return b.Lock })
 }
 
-// ExplainsLock reports whether a step already covers one of the node's locks, so that the list of its leftovers can omit that lock.
+// ExplainsLock reports whether the list of a node's leftovers should omit a lock, and leave its explanation to the advice.
 func ExplainsLock(node *scan.Node, lock *scan.Item) bool {
 	hasOwnStep := isRemovedIfNode(lock) || (lock.Reason == verdict.NodeExists && locksCannotWait(node))
 	return hasOwnStep && hasBlockingLock(node)

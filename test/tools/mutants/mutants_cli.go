@@ -69,6 +69,8 @@ var cliMutants = []mutant{
 		"diagnosis/scan/cluster.go", "ParseAddr(n.Name); err == nil", "ParseAddr(n.Name); err != nil"},
 	{"a sign of life rules out guesses", steps, "TestForLeftovers/agent",
 		"diagnosis/advice/leftovers.go", "+ sign)\n\t\t}\n\t\treturn all", "+ sign)\n\t\t}"},
+	{"a sign of life keeps an unverified lock", steps, "TestForLeftovers/lock_and_agent",
+		"diagnosis/advice/locks.go", ` && signOfLife(node) == ""`, ""},
 	{"a node whose agent runs is not tainted", steps, "TestNextStep/agent_with_a_pod",
 		"diagnosis/advice/rules.go", "&& f.AgentRuns", "&& false"},
 	{"a fresh report shows that a machine is on", cli, "TestWhyDuringIncident/agent",
