@@ -25,7 +25,7 @@ type Removal struct {
 	IsPartial bool
 }
 
-// isSwept reports whether a suggested sweep includes the item. A sweep with --node spares the targets of locks, because the flag
+// isSwept reports whether a Removal includes the item. One with --node spares the targets of locks, because the flag
 // would also release the lock of a control plane Node.
 func (a *Adviser) isSwept(item scan.Item, withNodeFlag bool) bool {
 	if item.IsLock && withNodeFlag {
