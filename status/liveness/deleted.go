@@ -96,6 +96,9 @@ func (t *Tracker) Inherit(previous *Tracker, watchedSince time.Time) {
 		r.controlPlane = old.controlPlane
 		t.setLocked(t.nodes, r, old.live)
 		r.epoch, r.deletionTime, r.nodeCount, r.held, r.skewed = 0, old.deletionTime, old.nodeCount, old.held, old.skewed
+		if previous.nodes.aheadOfWatch.Has(old) {
+			t.nodes.aheadOfWatch.Insert(r)
+		}
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
@@ -44,10 +45,13 @@ type index struct {
 	byShort  map[string][]*record // by the short forms of each name
 	byPrefix map[string][]*record // by the first minPrefixLength characters of each name
 	live     int                  // number of live records
+	// aheadOfWatch holds the live Nodes that Tracker.refresh has added, until the watch or its next list reports them. A deletion
+	// leaves them out of its nodeCount, because they may be replacements that joined after it.
+	aheadOfWatch sets.Set[*record]
 }
 
 func newIndex() *index {
-	x := &index{records: map[string]*record{}}
+	x := &index{records: map[string]*record{}, aheadOfWatch: sets.New[*record]()}
 	x.rebuild()
 	return x
 }

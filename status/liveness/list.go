@@ -111,6 +111,9 @@ func (t *Tracker) refresh(ctx context.Context) error {
 		if r = t.nodes.add(node.Name, hostname); r.epoch <= startEpoch {
 			t.setNodeLocked(&node, true)
 			t.disputeLocked(node.Name)
+			if !isCached {
+				t.nodes.aheadOfWatch.Insert(r)
+			}
 		}
 	}
 	for name, r := range t.nodes.records {

@@ -246,10 +246,11 @@ func (t *Tracker) setLocked(x *index, r *record, live bool) {
 	if r.live {
 		x.live--
 	}
+	x.aheadOfWatch.Delete(r)
 	*r = record{names: r.names, live: live, epoch: t.epoch, controlPlane: r.controlPlane}
 	if live {
 		x.live++
 	} else {
-		r.deletionTime, r.nodeCount = t.clock.Now(), x.live+1
+		r.deletionTime, r.nodeCount = t.clock.Now(), x.live-x.aheadOfWatch.Len()+1
 	}
 }

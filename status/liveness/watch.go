@@ -234,12 +234,15 @@ func (t *Tracker) replaceLocked(nodes []metav1.PartialObjectMetadata) {
 	listed := sets.New[string]()
 	for _, node := range nodes {
 		listed.Insert(node.Name)
-		t.setNodeLocked(&node, true)
 	}
+	// The order of the missed events is unknown. The deletions go first, so that replacements cannot hide a mass deletion.
 	for name, r := range t.nodes.records {
 		if r.live && !listed.Has(name) {
 			t.setLocked(t.nodes, r, false)
 		}
+	}
+	for _, node := range nodes {
+		t.setNodeLocked(&node, true)
 	}
 }
 

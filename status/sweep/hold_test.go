@@ -10,6 +10,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/liveness"
 )
 
 // bystanders are Nodes without items. With them, only the share of stale items exceeds maxStale, and not the drop in Nodes.
@@ -433,5 +434,58 @@ func TestReturningNodeIsNoLongerDeleted(t *testing.T) {
 		expectEqual(f, "deleted Nodes after the return", len(f.reportedDeletions()), 0)
 		deleted, live := f.tracker.CountNodes(time.Time{})
 		expectEqual(f, "deleted and live Nodes", [2]int{deleted, live}, [2]int{0, 2})
+	})
+}
+
+// TestMissedDeletionsCountBeforeAdditions replaces some of twelve Nodes unnoticed by the watch. However the Tracker finds out,
+// it must count the same drop: seven deletions exceed maxStale, and six do not.
+func TestMissedDeletionsCountBeforeAdditions(t *testing.T) {
+	confirm := func(f *virtualCluster) { must(f.tracker.Confirm(f.Context(), time.Time{})) }
+	for name, findOut := range map[string]func(f *virtualCluster, deleted, added []string){
+		"relist": func(f *virtualCluster, _, _ []string) { f.expireWatch() },
+		"Confirm and a relist": func(f *virtualCluster, _, _ []string) {
+			confirm(f)
+			f.expireWatch()
+		},
+		"Confirm and late events": func(f *virtualCluster, deleted, added []string) {
+			confirm(f)
+			f.sendEvents("DELETED", deleted)
+			f.sendEvents("ADDED", added)
+		},
+		"Confirm and a reload": func(f *virtualCluster, _, _ []string) {
+			confirm(f)
+			next := liveness.NewTracker(f.client, f.clock)
+			next.Inherit(f.tracker, time.Time{})
+			next.Load(f.Context())
+			f.tracker = next
+			f.changeOwner()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for replaced, want := range map[int]status.State{6: status.OK, 7: status.TooManyStale} {
+				inVirtualTime(t, liveNodes(12), itemsFor("live-0"), func(f *virtualCluster) {
+					f.target.MaxStale = 50
+					f.start()
+					deleted, added := liveNodes(replaced), numbered("new-%d", replaced)
+					f.nodes.Delete(deleted...).Insert(added...)
+					findOut(f, deleted, added)
+					f.expectState(f.sweep(), want)
+				})
+			}
+		})
+	}
+}
+
+// TestLateEventsKeepTheirOrder has a list that is ahead of the watch. The watch then shows that the replacements came first.
+func TestLateEventsKeepTheirOrder(t *testing.T) {
+	inVirtualTime(t, liveNodes(12), itemsFor("live-0"), func(f *virtualCluster) {
+		f.target.MaxStale = 50
+		f.start()
+		added := numbered("new-%d", 7)
+		f.nodes.Insert(added...)
+		must(f.tracker.Confirm(f.Context(), time.Time{}))
+		f.sendEvents("ADDED", added)
+		f.deleteNodes(liveNodes(7)...)
+		f.expectState(f.sweep(), status.OK)
 	})
 }
