@@ -19,6 +19,12 @@ func (f *fixture) applyConfigMap(name, key, text string) string {
 	return "configmap:" + f.namespace + "/" + name
 }
 
+// nameConfigInReport annotates the fixture's SweepReport with a value of --config, as the chart does.
+func (f *fixture) nameConfigInReport(source string) {
+	f.server.Apply(f, "", fmt.Sprintf("{apiVersion: unstale.dev/v1alpha1, kind: SweepReport, metadata: {name: %s, annotations: {%s: %q}}}",
+		f.namespace, v1alpha1.ConfigAnnotation, source))
+}
+
 func TestConfigFromConfigMap(t *testing.T) {
 	f := newFixture(t)
 	f.config = f.applyConfigMap("agents", "unstale.yaml", framework.ReadFile(t, f.config))
@@ -70,8 +76,7 @@ func TestTargetsThatOnlyAgentsKnow(t *testing.T) {
 	f.setReport(f.nodes[0], 0, v1alpha1.TargetStatus{Name: "custom"})
 	run("plan").expect(t, exitOK, warning+"their configuration with --config")
 
-	f.server.Apply(t, "", fmt.Sprintf("{apiVersion: unstale.dev/v1alpha1, kind: SweepReport, metadata: {name: %s, annotations: {%s: %q}}}",
-		f.namespace, v1alpha1.ConfigAnnotation, source))
+	f.nameConfigInReport(source)
 	for _, args := range [][]string{{"scan"}, {"plan"}, {"sweep", "--dry-run"}} {
 		run(args...).expect(t, exitOK, warning+"--config="+source)
 	}

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -81,11 +80,13 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 			summary.Presets[target] = preset.Name
 		}
 	}
-	held := advice.HeldTargets(summary.Report)
-	if slices.ContainsFunc(held, func(name string) bool { return summary.Presets[name] == "" }) {
-		held = append(held, cmp.Or(configFlagOf(reports[0]), "--config=FILE"))
-	}
-	if len(held) > 0 {
+	if held := advice.HeldTargets(summary.Report); len(held) > 0 {
+		// Even a target with a built-in name needs the agents' configuration, because it can be a copy that covers less.
+		if flag := configFlagOf(reports[0]); flag != "" {
+			held = append(held, flag)
+		} else if slices.ContainsFunc(held, func(name string) bool { return summary.Presets[name] == "" }) {
+			held = append(held, "--config=FILE")
+		}
 		summary.Hints = append(summary.Hints, printer.Hint{Description: "Review and approve the removals that are on hold", Command: o.suggestCommand(cmd, "sweep", held...)})
 	}
 	if node := advice.NodeWithoutAgent(summary.Report, summary.Reason); node != "" {

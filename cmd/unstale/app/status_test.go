@@ -9,6 +9,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/deploy"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -74,6 +75,30 @@ func TestStatusSuggestsSweepOfHeldTargets(t *testing.T) {
 
 	f.setReport(f.nodes[0], 0, target("own", v1alpha1.TooManyStale))
 	runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "unstale sweep own --config=FILE ")
+}
+
+// TestSweepOfHoldUsesAgentsConfig has agents whose copy of a preset's target is limited to one namespace.
+func TestSweepOfHoldUsesAgentsConfig(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t)) // the built-in target would read the whole cluster
+	outside := newFixtureOn(t, f.server)
+	const target = "nri-topology-aware"
+	config := strings.Replace(framework.ReadFile(t, f.config), "name: nri,", "name: "+target+",", 1)
+	source := f.applyConfigMap("agents", "unstale.yaml", "invalid")
+	suggestionsIn := func(state v1alpha1.State) [][]string {
+		f.setReport(f.nodes[0], 0, v1alpha1.TargetStatus{Name: target, Result: v1alpha1.Result{State: state}})
+		f.nameConfigInReport(source)
+		return runCLI(t, "status", "--kubeconfig", f.kubeconfig).suggestions(t)
+	}
+	framework.Equal(t, suggestionsIn(v1alpha1.OK), nil)
+	sweep := append(suggestionsIn(v1alpha1.TooManyStale)[0], "--yes")
+
+	runCLI(t, sweep...).expect(t, exitUsage, "invalid configuration")
+	f.expectNoWrites()
+
+	f.applyConfigMap("agents", "unstale.yaml", config)
+	runCLI(t, sweep...).expect(t, exitOK)
+	f.expectKeys(liveKeys)
+	outside.expectKeys(allKeys)
 }
 
 func TestStatusSuggestsCheckOfMissingAgent(t *testing.T) {

@@ -77,6 +77,8 @@ var cliMutants = []mutant{
 		"api/v1alpha1/helpers.go", "isListed && !agent.Missing", "isListed && agent.Missing"},
 	{"a reporter's old heartbeat does not show that its machine is on", cli, "TestWhyDuringIncident/agent",
 		"api/v1alpha1/helpers.go", "node != s.Reporter ||", "true ||"},
+	{"the sweep of a hold has the agents' configuration", cli, "TestSweepOfHoldUsesAgentsConfig",
+		"cmd/unstale/app/status.go", "held = append(held, flag)", ""},
 	{"an outdated report does not show that a machine is on", cli, "TestWhyDuringIncident/agent",
 		"status/liveness/agents.go", "if isFresh {", "if true {"},
 	{"the volume of a live Node's alias is not deleted", cli, "TestWhyDuringIncident/alias",
