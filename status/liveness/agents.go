@@ -20,15 +20,23 @@ type AgentSource struct {
 	tracker    *Tracker
 	reportName string
 
-	mu     sync.Mutex // serializes refreshes and guards the following fields
-	agents sets.Set[string]
-	fresh  []*v1alpha1.SweepReport
-	failed bool // the last refresh failed
+	mu      sync.Mutex // serializes refreshes and guards the following fields
+	agents  sets.Set[string]
+	reports []*v1alpha1.SweepReport
+	fresh   []*v1alpha1.SweepReport
+	failed  bool // the last refresh failed
 }
 
 // NewAgentSource returns an AgentSource for the named SweepReport, or for all of them if reportName is empty.
 func NewAgentSource(client *kube.Client, tracker *Tracker, reportName string) *AgentSource {
 	return &AgentSource{client: client, tracker: tracker, reportName: reportName}
+}
+
+// Reports returns the SweepReports that the last Refresh has read, including outdated ones. The caller must not modify them.
+func (a *AgentSource) Reports() []*v1alpha1.SweepReport {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.reports
 }
 
 // FreshReports returns the SweepReports that had a recent heartbeat at the last Refresh. The caller must not modify them.
@@ -56,7 +64,7 @@ func (a *AgentSource) Refresh(ctx context.Context) error {
 	})
 
 	agents := sets.New[string]()
-	a.fresh = nil
+	a.reports, a.fresh = reports, nil
 	now := a.tracker.clock.Now()
 	for _, report := range reports {
 		a.tracker.AddDeletedNodes(report.Status.DeletedNodes) // these remain true after the agents have stopped

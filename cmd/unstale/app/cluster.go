@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 
@@ -161,10 +160,10 @@ func (c *cluster) newHeader(kind string) printer.Header {
 	header := c.opts.newHeader(kind, c.client.Config().Host)
 	header.Namespace = scope.Namespace
 	header.LabelSelector = scope.LabelSelector
-	header.Warnings = slices.Clone(c.warnings)
 	for _, unknown := range c.unknownTargets() {
 		header.Warnings = append(header.Warnings, unknown.String())
 	}
+	header.Warnings = append(header.Warnings, c.warnings...)
 	return header
 }
 

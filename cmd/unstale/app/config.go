@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -20,6 +21,8 @@ const (
 	// configMapKey is the key of the configuration in the chart's ConfigMap.
 	configMapKey    = "unstale.yaml"
 	configFlagUsage = "A configuration `file`, or configmap:NAMESPACE/NAME for that of the agents"
+	// unnamedConfigFlag stands for the agents' --config in a warning, if their ConfigMap is unknown or the user may not read it.
+	unnamedConfigFlag = "their configuration with --config"
 )
 
 // parseConfigMap returns the ConfigMap that a value such as configmap:NAMESPACE/NAME stands for, or false for any other form.
@@ -113,9 +116,6 @@ func (o *targetOptions) findUnknownTargets(cfg *config.Config, reports []*v1alph
 }
 
 func (u unknownTargets) String() string {
-	flag := u.configFlag
-	if flag == "" {
-		flag = "their configuration with --config"
-	}
+	flag := cmp.Or(u.configFlag, unnamedConfigFlag)
 	return fmt.Sprintf("the agents have targets that this command does not know (%s); pass %s", phrase.List(u.names, 3), flag)
 }

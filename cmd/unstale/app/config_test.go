@@ -5,7 +5,9 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
+	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
@@ -117,4 +119,45 @@ func TestTargetsThatOnlyAgentsKnow(t *testing.T) {
 	again := runCLI(t, suggested[0]...).expect(t, exitOK)
 	again.expectAbsent(t, "does not know")
 	runCLI(t, append(again.suggestions(t)[0], "--yes")...).expect(t, exitOK, "Removed 1 of 1")
+}
+
+func TestPlanWithoutConfigWarnsAboutAgents(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t)) // commands without --config read the whole cluster
+	source := f.applyConfigMap("agents", "unstale.yaml", framework.ReadFile(t, f.config))
+	run := func(args ...string) result { return runCLI(t, append(args, "--kubeconfig", f.kubeconfig)...) }
+	const warning = " leave out on purpose; to exclude that state, pass "
+	named, unnamed := warning+"--config="+source+"\n", warning+"their configuration with --config\n"
+
+	// There are no agents, and then agents without targets.
+	run("plan").expect(t, exitOK, "Remove 3 entries").expectAbsent(t, warning)
+	f.setReport(f.nodes[0], 0)
+	run("plan").expect(t, exitOK, "Remove 3 entries").expectAbsent(t, warning)
+
+	// Neither the names of their targets nor the age of the report matter.
+	for target, age := range map[string]time.Duration{"nri-topology-aware": 0, "renamed": 0, "kured-lock": time.Hour} {
+		f.setReport(f.nodes[0], age, v1alpha1.TargetStatus{Name: target})
+		f.nameConfigInReport(source)
+		run("plan", "nri-plugins", "--node=gone-a").expect(t, exitOK, named)
+		if plan := run("sweep", "--dry-run").expect(t, exitOK).stdout; !strings.HasSuffix(plan, named) {
+			t.Errorf("with the target %s, the plan does not end with the warning:\n%s", target, plan)
+		}
+	}
+	run("plan", "--config="+source).expect(t, exitOK, "Remove 3 entries").expectAbsent(t, warning)
+	run("plan", "--node="+f.nodes[0]).expect(t, exitOK, "Nothing to remove").expectAbsent(t, warning)
+
+	// Only a sweep that names kured would release its lock.
+	t.Cleanup(func() { deleteAll(t, f.server, daemonSets) })
+	f.server.Apply(t, "", kuredYAML("kured", "kube-system", "holder"))
+	run("plan", "--node=holder").expect(t, exitOK, "Nothing to remove").expectAbsent(t, warning)
+	run("plan", "kured", "--node=holder").expect(t, exitOK, named)
+
+	reader := apiserver.Unique("reader")
+	f.server.Grant(t, reader,
+		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"nodes"}, Verbs: []string{"list"}},
+		rbacv1.PolicyRule{APIGroups: []string{"unstale.dev", "config.nri"}, Resources: []string{"*"}, Verbs: []string{"get", "list"}})
+	run("plan", "nri-topology-aware", "--as", reader).expect(t, exitOK, unnamed).expectAbsent(t, source)
+
+	second := newFixtureOn(t, f.server) // its report names no ConfigMap
+	second.setReport(second.nodes[0], 0, v1alpha1.TargetStatus{Name: "kured-lock"})
+	run("plan").expect(t, exitOK, f.namespace+named, second.namespace+unnamed)
 }

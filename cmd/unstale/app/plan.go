@@ -12,6 +12,7 @@ import (
 
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/diagnosis/scan"
@@ -130,6 +131,7 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 		hints = append(hints, c.newHint("Remove "+printer.Describe(stale), "sweep", sweepArgs...))
 	}
 	hints = append(hints, c.explainKeptLocks(plan.Reports)...)
+	c.warnAboutBuiltinPresets(reports)
 	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints}, skipped...)
 	return cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))
 }
@@ -197,6 +199,27 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 		case !slices.ContainsFunc(found, nodeMatcher(c.tracker, node)):
 			c.addWarning(fmt.Errorf("found no state of %s in the targets", node))
 		}
+	}
+}
+
+// warnAboutBuiltinPresets warns if a plan without --config removes anything in a cluster whose agents have targets. It compares no
+// names, because the agents can have a renamed copy of a target, or leave a preset off on purpose. Call it after the other
+// warnings have been added, so that this one is the closest to a sweep's question.
+func (c *cluster) warnAboutBuiltinPresets(planned []status.TargetReport) {
+	removes := func(t status.TargetReport) bool { return t.Mode == status.Enforce && t.Count(verdict.Remove) > 0 }
+	if c.opts.configFile != "" || !slices.ContainsFunc(planned, removes) {
+		return
+	}
+	for _, report := range c.agents.Reports() { // even an outdated one shows that someone has chosen targets
+		if len(report.Status.Targets) == 0 {
+			continue
+		}
+		flag := configFlagOf(report)
+		if !c.mayReadConfig(flag) {
+			flag = unnamedConfigFlag
+		}
+		c.addWarning(fmt.Errorf("this plan uses the built-in presets, so it may include state that the agents of SweepReport %s leave out on purpose; "+
+			"to exclude that state, pass %s", report.Name, flag))
 	}
 }
 

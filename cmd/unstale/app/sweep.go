@@ -161,6 +161,7 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, included, skipped []status.
 		return nil, nil, err
 	}
 	c.warnAbout(plan, skippedPlan.Reports...)
+	c.warnAboutBuiltinPresets(plan.Reports)
 
 	out, format := o.planOutput(c.cmd)
 	printed := &printer.Plan{Header: c.newHeader("Plan"), Targets: plan.Reports, ShowAll: o.showAll, Hints: hints}

@@ -79,6 +79,8 @@ var cliMutants = []mutant{
 		"api/v1alpha1/helpers.go", "node != s.Reporter ||", "true ||"},
 	{"the sweep of a hold has the agents' configuration", cli, "TestSweepOfHoldUsesAgentsConfig",
 		"cmd/unstale/app/status.go", "held = append(held, flag)", ""},
+	{"a plan without --config warns next to an outdated report too", cli, "TestPlanWithoutConfigWarnsAboutAgents",
+		"cmd/unstale/app/plan.go", "c.agents.Reports()", "c.agents.FreshReports()"},
 	{"an outdated report does not show that a machine is on", cli, "TestWhyDuringIncident/agent",
 		"status/liveness/agents.go", "if isFresh {", "if true {"},
 	{"the volume of a live Node's alias is not deleted", cli, "TestWhyDuringIncident/alias",
