@@ -110,3 +110,8 @@ func (s *SweepReportStatus) NodesByState() map[State][]string {
 func (s *SweepReportStatus) PausedAgents() []string {
 	return slices.DeleteFunc(s.RunningAgents(), func(node string) bool { return !s.Nodes[node].Paused || !s.Nodes[node].Applied })
 }
+
+// IsAnyAgentPaused reports whether the reporter or another running agent is paused, by its configuration or by an invalid file.
+func (s *SweepReportStatus) IsAnyAgentPaused() bool {
+	return s.Paused || slices.ContainsFunc(s.RunningAgents(), func(node string) bool { return s.Nodes[node].Paused })
+}

@@ -226,11 +226,7 @@ func (c *cluster) warnAboutBuiltinPresets(planned []status.TargetReport) {
 // pausedReports returns the names of the reports in which some running agent is paused.
 func pausedReports(reports []*v1alpha1.SweepReport) (names []string) {
 	for _, report := range reports {
-		isPaused := report.Status.Paused
-		for _, agent := range report.Status.Nodes {
-			isPaused = isPaused || (agent.Paused && !agent.Missing)
-		}
-		if isPaused {
+		if report.Status.IsAnyAgentPaused() {
 			names = append(names, report.Name)
 		}
 	}

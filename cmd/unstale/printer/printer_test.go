@@ -132,6 +132,26 @@ func TestStatus(t *testing.T) {
 			}
 		}
 	})
+	t.Run("a pause has missed the reporter", func(t *testing.T) {
+		running, paused := v1alpha1.AgentStatus{Applied: true}, v1alpha1.AgentStatus{Paused: true, Applied: true}
+		for name, test := range map[string]struct {
+			agents      map[string]v1alpha1.AgentStatus
+			wantPausing bool
+		}{
+			"another agent is paused":      {map[string]v1alpha1.AgentStatus{"n1": running, "n2": paused}, true},
+			"another has an invalid file":  {map[string]v1alpha1.AgentStatus{"n1": running, "n2": {Paused: true}}, true},
+			"the reporter is not listed":   {map[string]v1alpha1.AgentStatus{"n2": paused}, true},
+			"only a missing one is paused": {map[string]v1alpha1.AgentStatus{"n1": running, "n2": {Paused: true, Missing: true}}, false},
+			"none is paused":               {map[string]v1alpha1.AgentStatus{"n1": running, "n2": running}, false},
+		} {
+			report := newDegradedReport(now)
+			report.Status.Reporter, report.Status.Mode, report.Status.Nodes = "n1", status.Report, test.agents
+			text := render(NewStatus(header, report, now), 80)
+			if strings.Contains(text, "PAUSING") != test.wantPausing || strings.Contains(text, "PAUSED") {
+				t.Errorf("%s: got the following, want PAUSING: %t, and no PAUSED:\n%s", name, test.wantPausing, text)
+			}
+		}
+	})
 	t.Run("outdated heartbeat", func(t *testing.T) {
 		assertText(t, newDegradedReport(now.Add(-8*time.Minute)), "testdata/status-stale.txt")
 	})

@@ -83,7 +83,7 @@ func (s *Status) WriteText(out *Buffer) {
 	}
 	switch {
 	case s.Reason != v1alpha1.NoAgents:
-		if report.Paused {
+		if report.IsAnyAgentPaused() {
 			out.Printf("\n%s\n\n", describePause(report))
 		}
 		out.Printf("Agents: %s\n", describeAgents(report.Nodes))
@@ -174,9 +174,10 @@ func compareUrgency(a, b v1alpha1.TargetStatus) int {
 // describePause claims no more than the agents have confirmed. A missing agent may still run, with its old configuration.
 func describePause(report *v1alpha1.SweepReportStatus) string {
 	unpaused := slices.DeleteFunc(slices.Sorted(maps.Keys(report.Nodes)), func(node string) bool { return report.Nodes[node].Paused })
+	someRunUnpaused := !report.Paused || slices.ContainsFunc(unpaused, func(node string) bool { return !report.Nodes[node].Missing })
 	switch {
-	case report.Mode == status.Enforce || slices.ContainsFunc(unpaused, func(node string) bool { return !report.Nodes[node].Missing }):
-		return "PAUSING: Not all agents have paused yet, so removals can continue."
+	case someRunUnpaused || report.Mode == status.Enforce:
+		return "PAUSING: Not all agents are paused, so removals can continue." // a resume looks the same
 	case len(unpaused) > 0:
 		return "PAUSED: Agents remove nothing, except perhaps the missing ones on " + joinNames(unpaused) + "."
 	}
