@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 
@@ -36,6 +37,8 @@ type cluster struct {
 	tracker      *liveness.Tracker     // knows which Nodes and agents exist; empty until it is loaded or started
 	agents       *liveness.AgentSource // nil if the configuration disables the SweepReport
 	warnings     []string              // printed with the result
+
+	agentsWarning sync.Once // see refreshAgentsOrWarn
 }
 
 // connect selects the targets that the arguments name, or all targets.
@@ -110,10 +113,18 @@ func (c *cluster) refreshAgents(ctx context.Context) error {
 	return c.agents.Refresh(ctx)
 }
 
+// refreshAgentsOrWarn passes only a command's first failure to warn. Comparing the texts would not do, because they include
+// the age of a heartbeat.
+func (c *cluster) refreshAgentsOrWarn(ctx context.Context, warn func(error)) {
+	if err := c.refreshAgents(ctx); err != nil && ctx.Err() == nil {
+		c.agentsWarning.Do(func() { warn(err) })
+	}
+}
+
 // loadTracker populates the tracker without a watch, which is enough for a command that removes nothing.
 func (c *cluster) loadTracker(ctx context.Context) {
 	c.tracker.Load(ctx)
-	c.addWarning(c.refreshAgents(ctx))
+	c.refreshAgentsOrWarn(ctx, c.addWarning)
 }
 
 // startTracker waits up to one request timeout for the watch to sync. It fails only if the watch is forbidden. Other
@@ -132,12 +143,12 @@ func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 		return nil, fmt.Errorf("cannot sweep: %w", kube.Explain(err, status.NodeRules()...))
 	}
 
-	c.addWarning(c.refreshAgents(ctx))
+	c.refreshAgentsOrWarn(ctx, c.addWarning)
 	return stop, nil
 }
 
 func (c *cluster) addWarning(err error) {
-	if err != nil {
+	if err != nil && !slices.Contains(c.warnings, err.Error()) {
 		c.warnings = append(c.warnings, err.Error())
 	}
 }

@@ -2,6 +2,7 @@ package app
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -160,7 +161,9 @@ func (c *cluster) explainKeptLocks(reports []status.TargetReport) (hints []print
 
 // warnAbout adds the warnings about maxStale, locks, enforce, paused and --node. skipped has the reports of targets outside the plan.
 func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
-	c.warnings = append(c.warnings, plan.OverLimit...)
+	for _, cause := range plan.OverLimit { // several targets can have the same resource
+		c.addWarning(errors.New(cause))
+	}
 	for _, resource := range slices.Sorted(maps.Keys(c.unserved)) {
 		c.addWarning(fmt.Errorf("%s was not checked: %w", resource, c.unserved[resource]))
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -69,15 +68,12 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 	}
 
 	var removed atomic.Int64
-	var warnOnce sync.Once
 	c.progress.Status("Verifying %s", printer.Describe(plan.Tally))
 	result.Targets, err = plan.Execute(c.cmd.Context(), sweep.ExecuteOptions{
 		Undo:      undoLog,
 		BatchSize: o.batchSize,
 		BeforePass: func(ctx context.Context) {
-			if err := c.refreshAgents(ctx); err != nil && ctx.Err() == nil {
-				warnOnce.Do(func() { c.progress.Printf("Warning: %v", err) })
-			}
+			c.refreshAgentsOrWarn(ctx, func(err error) { c.progress.Printf("Warning: %v", err) })
 		},
 		Wait: c.countDown,
 		OnRemoved: func(report *status.TargetReport) {
@@ -101,6 +97,9 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 		return nil // only the user knows where standard output was saved
 	}
 	description := "Restore them"
+	if result.Removed == 1 {
+		description = "Restore it"
+	}
 	if result.Unrestorable > 0 {
 		if result.Unrestorable == result.Removed {
 			return nil

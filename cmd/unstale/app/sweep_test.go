@@ -368,11 +368,12 @@ func TestSweepRefreshesAgents(t *testing.T) {
 	for name, tc := range map[string]struct {
 		heartbeatAge time.Duration
 		wantKeys     string
+		wantWarnings int
 	}{
 		// gone-a is kept in all cases. It had an agent when the plan was made, so its removal was not approved.
 		"agents change":           {heartbeatAge: 0, wantKeys: "gone-a gone-b n0 n1"},
-		"heartbeat in the future": {heartbeatAge: -time.Hour, wantKeys: "gone-a gone-b n0 n1"},
-		"report becomes stale":    {heartbeatAge: time.Hour, wantKeys: "gone-a n0 n1"},
+		"heartbeat in the future": {heartbeatAge: -time.Hour, wantKeys: "gone-a gone-b n0 n1", wantWarnings: 1},
+		"report becomes stale":    {heartbeatAge: time.Hour, wantKeys: "gone-a n0 n1", wantWarnings: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -384,9 +385,21 @@ func TestSweepRefreshesAgents(t *testing.T) {
 					f.setReport("gone-b", tc.heartbeatAge)
 				}
 			}}))
-			f.sweep().expect(t, exitOK)
+			r := f.sweep().expect(t, exitOK)
 			f.expectKeys(tc.wantKeys)
+			framework.Equal(t, strings.Count(r.stderr, "outdated or unreadable"), tc.wantWarnings)
 		})
+	}
+}
+
+func TestSweepPrintsNoWarningTwice(t *testing.T) {
+	f := newFixture(t)
+	f.setReport(f.nodes[0], time.Hour)
+	r := f.sweep("--node=gone-a", "--node=other", "--node=other", "--node=third").expect(t, exitOK, "Removed 1 of 1")
+	for _, warning := range []string{"outdated or unreadable", "found no state of other", "found no state of third"} {
+		if n := strings.Count(r.stdout+r.stderr, warning); n != 1 {
+			t.Errorf("got %q %d times, want it once:\n%s%s", warning, n, r.stdout, r.stderr)
+		}
 	}
 }
 
@@ -538,7 +551,7 @@ func TestSweepOffersOnlyWhatCanBeRestored(t *testing.T) {
 	framework.Equal(t, f.getWidget(crd, "staying").GetFinalizers(), []string{"example.com/on-gone-a"})
 	framework.Equal(t, f.getWidget(crd, "held").GetFinalizers(), []string{"example.com/other"})
 
-	f.sweep().expect(t, exitOK, "Restore them:").expectAbsent(t, "cannot be restored")
+	f.sweep().expect(t, exitOK, "Restore it:").expectAbsent(t, "cannot be restored")
 }
 
 // TestEntriesOfADeletedResourceCannotBeRestored has two targets in the same resources. Whether both remove something depends on
