@@ -41,7 +41,7 @@ var stateHelp = HelpSection{
 		{
 			Name:    "TooManyStale",
 			Meaning: "So many nodes are gone that it looks like a mass deletion: at least five, and more than the share in `maxStale`. Agents hold the removals, usually for an hour.",
-			Advice:  "Check that the Nodes were deleted on purpose. To remove the entries now, run `unstale sweep`.",
+			Advice:  "Check that the Nodes were deleted on purpose. To skip the wait, run the sweep that `unstale status` prints.",
 		},
 		{
 			Name:    "Invalid",

@@ -89,9 +89,13 @@ func (r *run) maxStaleExcess() string {
 	var share string
 	switch {
 	case exceedsMaxStale(&r.target, staleItems, liveItems):
-		share = fmt.Sprintf("%d of %d %s are stale", staleItems, staleItems+liveItems, r.target.Kind())
+		items := "objects"
+		if r.target.Kind() == status.KindEntries {
+			items = "node names" // all entries under one name count as one item
+		}
+		share = fmt.Sprintf("%d of %d %s are stale", staleItems, staleItems+liveItems, items)
 		if len(r.target.Nodes) > 0 {
-			share = fmt.Sprintf("%d of all %d %s have no Node", staleItems, staleItems+liveItems, r.target.Kind())
+			share = fmt.Sprintf("%d of all %d %s have no Node", staleItems, staleItems+liveItems, items)
 		}
 	case exceedsMaxStale(&r.target, lostNodes, liveNodes):
 		share = fmt.Sprintf("%d of %d Nodes were deleted within an hour", lostNodes, lostNodes+liveNodes)

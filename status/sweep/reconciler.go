@@ -130,7 +130,7 @@ func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) (r
 	run.updateCandidates(stale)
 	if cause := run.applyHold(stale); cause != "" {
 		run.report.AddMessage(status.TooManyStale,
-			cause+", so removals are held for an hour, or longer for an old backlog; if the nodes are gone for good, approve their removal with the sweep command")
+			cause+`, so removals are held, usually for an hour; if the nodes are gone for good, you can skip the wait with the sweep that "unstale status" prints`)
 		for _, it := range stale {
 			if run.now().Before(it.candidate.holdEnd) {
 				r.tracker.SetHeld(it.Node)

@@ -131,7 +131,7 @@ func TestSweepYesSkipsResourcesOverMaxStale(t *testing.T) {
 	f.configure("entries:\n" + f.widgetTarget(shared, "widgets", "paths: [{path: status.nodes}]") +
 		"objects:\n" + f.widgetTarget(perNode, "objects", "nodeName: {name: {}}"))
 
-	f.run("plan").expect(t, exitOK, "8 of 10 entries are stale", "5 of 6 objects are stale").expectAbsent(t, "Skipped")
+	f.run("plan").expect(t, exitOK, "8 of 10 node names are stale", "5 of 6 objects are stale").expectAbsent(t, "Skipped")
 	f.sweep("--dry-run").withReasons().expect(t, exitFailed, "gone-7 Skipped NotApproved", "13 skipped", "--max-stale=100%")
 	f.expectNoWrites()
 

@@ -178,7 +178,7 @@ func TestSweepRemovesOnlyApprovedEntries(t *testing.T) {
 func TestPromptOverridesMaxStale(t *testing.T) {
 	f := newFixture(t)
 	crd := f.createBacklog(8) // 8 of 10 entries are stale
-	startInTerminal(t, f.command("sweep")).waitFor("8 of 10 entries are stale").waitFor(prompt).send("yes\n").wait().expect(t, exitOK)
+	startInTerminal(t, f.command("sweep")).waitFor("8 of 10 node names are stale").waitFor(prompt).send("yes\n").wait().expect(t, exitOK)
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
 }
 
