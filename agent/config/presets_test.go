@@ -47,15 +47,17 @@ func TestPresetsAreValid(t *testing.T) {
 func assertPresetIsDocumented(t *testing.T, preset *Preset) {
 	t.Helper()
 	const sentence = `[^.#\n]([^.#\n]|\.[^ ]|#\d){20,}\.`
-	for _, paragraph := range []struct{ name, text, pattern string }{
-		{"Summary", preset.Summary, `^[^#\n]{20,}\.$`},
-		{"Impact", preset.Impact, `^` + sentence + `$`},
-		{"Upstream", preset.Upstream, `^(Leaks|Leaks in some cases|Fixed|Cleans up|Not verified)\. ` + sentence + `$`},
-		{"YAML", preset.YAML, `^# Written by `},
-		{"YAML", preset.YAML, `\n#\n# Checked against .*\w/[\w-]+(@[0-9a-f]{7}|[@ ]v\d)`},
+	for _, paragraph := range []struct{ name, text, pattern, form string }{
+		{"Summary", preset.Summary, `^[^#\n]{20,}\.$`, "one line of more than 20 characters that ends with a period"},
+		{"Impact", preset.Impact, `^` + sentence + `$`, "one sentence of more than 20 characters"},
+		{"Upstream", preset.Upstream, `^(Leaks|Leaks in some cases|Fixed|Cleans up|Not verified)\. ` + sentence + `$`,
+			`"Leaks.", "Leaks in some cases.", "Fixed.", "Cleans up." or "Not verified.", and then one sentence`},
+		{"YAML", preset.YAML, `^# Written by `, `a first line that starts with "# Written by"`},
+		{"YAML", preset.YAML, `\n#\n# Checked against .*\w/[\w-]+(@[0-9a-f]{7}|[@ ]v\d)`,
+			`the line "#", and below it "# Checked against owner/repo@sha"`},
 	} {
 		if !regexp.MustCompile(paragraph.pattern).MatchString(paragraph.text) {
-			t.Errorf("%s = %q, want a match of %s", paragraph.name, paragraph.text, paragraph.pattern)
+			t.Errorf("%s = %q, want %s", paragraph.name, paragraph.text, paragraph.form)
 		}
 	}
 }
