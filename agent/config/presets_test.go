@@ -57,7 +57,7 @@ func assertPresetIsDocumented(t *testing.T, preset *Preset) {
 			`the line "#", and below it "# Checked against owner/repo@sha"`},
 	} {
 		if !regexp.MustCompile(paragraph.pattern).MatchString(paragraph.text) {
-			t.Errorf("%s = %q, want %s", paragraph.name, paragraph.text, paragraph.form)
+			t.Errorf("%s needs %s; got:\n%s", paragraph.name, paragraph.form, paragraph.text)
 		}
 	}
 }

@@ -150,7 +150,7 @@ func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, error) {
 		opts.Exclude = append(opts.Exclude, resource)
 	}
 
-	c.addWarning(c.refreshAgents(c.cmd.Context()))
+	c.refreshAgentsOrWarn(c.cmd.Context(), c.addWarning)
 	adviser := c.adviser()
 	opts.Reports = adviser.Reports
 	result, err := scan.Cluster(c.cmd.Context(), c.client, opts)
