@@ -148,7 +148,7 @@ func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 }
 
 func (c *cluster) addWarning(err error) {
-	if err != nil && !slices.Contains(c.warnings, err.Error()) {
+	if !slices.Contains(c.warnings, err.Error()) {
 		c.warnings = append(c.warnings, err.Error())
 	}
 }

@@ -90,7 +90,8 @@ func TestSweepOfHoldUsesAgentsConfig(t *testing.T) {
 		return runCLI(t, "status", "--kubeconfig", f.kubeconfig).suggestions(t)
 	}
 	framework.Equal(t, suggestionsIn(v1alpha1.OK), nil)
-	sweep := append(suggestionsIn(v1alpha1.TooManyStale)[0], "--yes")
+	sweep := suggestionsIn(v1alpha1.TooManyStale)[0]
+	sweep = append(sweep, "--yes")
 
 	runCLI(t, sweep...).expect(t, exitUsage, "invalid configuration")
 	f.expectNoWrites()
