@@ -10,7 +10,10 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/agent/controller"
+	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/sweep"
 )
@@ -32,11 +35,15 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 		a.log.Error("failed to create the controller", zap.Error(err))
 		return
 	}
-	a.log.Info("started watching Nodes")
 	// A reload or an API server outage replaces the controller. Nodes that vanish meanwhile must count toward maxStale.
 	if a.lastTracker != nil {
-		ctrl.Tracker().Inherit(a.lastTracker, time.Now().Add(-sweep.HoldDuration))
+		reported := a.readDeletedNodes(ctx, cfg.Report.Name)
+		if ctx.Err() != nil {
+			return // keep lastTracker, because a Tracker that has never run passes on no Nodes
+		}
+		ctrl.Tracker().Inherit(a.lastTracker, time.Now().Add(-sweep.HoldDuration), reported)
 	}
+	a.log.Info("started watching Nodes")
 	a.lastTracker = ctrl.Tracker()
 	a.controller.Store(ctrl)
 
@@ -72,6 +79,22 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 		a.setTargetStatus(target.Name, nil)
 	}
 	a.log.Info("stopped watching Nodes")
+}
+
+// readDeletedNodes returns the deleted Nodes of a SweepReport, or nil if it is disabled or cannot be read in time. It does not
+// use the reporter's copy, which can lack the deletion that has made this agent take over.
+func (a *Agent) readDeletedNodes(ctx context.Context, reportName string) []v1alpha1.DeletedNode {
+	if reportName == "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
+	defer cancel()
+	report, err := a.client.GetReport(ctx, reportName)
+	if err != nil {
+		a.log.Debug("failed to read the deleted Nodes of the SweepReport", zap.Error(err))
+		return nil
+	}
+	return report.Status.DeletedNodes
 }
 
 // tracker returns the controller's view of the Nodes, or nil unless this agent watches them.

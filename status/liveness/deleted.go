@@ -7,6 +7,7 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/internal/sleep"
@@ -23,6 +24,8 @@ const (
 	// maxClockSkew is how far in the future a reported deletion may be. A later one counts as observed just now:
 	// its time could prolong a hold indefinitely, and ignoring it would end the hold.
 	maxClockSkew = 10 * time.Minute
+	// timePrecision is that of the times in a SweepReport. DeletedNodes rounds up, so they can be that far in the future.
+	timePrecision = time.Second
 )
 
 // DeletedNodes returns the latest deletions, newest first, as many as fit in a SweepReport.
@@ -35,8 +38,8 @@ func (t *Tracker) DeletedNodes() []v1alpha1.DeletedNode {
 		if size > maxDeletedNodesBytes-reservedBytes && !r.controlPlane {
 			continue
 		}
-		// The API stores seconds. Rounding up keeps a hold from ending early.
-		deletionTime := r.deletionTime.Add(time.Second - 1).Truncate(time.Second)
+		// Rounding up keeps a hold from ending early.
+		deletionTime := r.deletionTime.Add(timePrecision - 1).Truncate(timePrecision)
 		node := v1alpha1.DeletedNode{
 			Name: r.names[0], DeletionTime: metav1.NewTime(deletionTime), NodeCount: int64(r.nodeCount), Held: r.held, ControlPlane: r.controlPlane,
 		}
@@ -70,7 +73,7 @@ func (t *Tracker) AddDeletedNodes(nodes []v1alpha1.DeletedNode) {
 		r.held = r.held || node.Held
 		r.controlPlane = r.controlPlane || node.ControlPlane
 		ahead := node.DeletionTime.Sub(now)
-		r.skewed = r.skewed || ahead > time.Second // DeletedNodes rounds up
+		r.skewed = r.skewed || ahead > timePrecision
 		nodeCount := int(min(node.NodeCount, math.MaxInt32))
 		switch {
 		case ahead > maxClockSkew, node.DeletionTime.Time.Equal(r.deletionTime):
@@ -83,11 +86,23 @@ func (t *Tracker) AddDeletedNodes(nodes []v1alpha1.DeletedNode) {
 
 // Inherit copies the deleted Nodes of a stopped Tracker into a new one, before Run. If the previous watch worked after
 // the given time, it copies the existing Nodes too, so that the first list reveals which of them were deleted meanwhile.
-func (t *Tracker) Inherit(previous *Tracker, watchedSince time.Time) {
+//
+// reported holds the deleted Nodes of the SweepReport, and may be nil. If it has all the deletions that the first list reveals,
+// they get its times and counts. It has no other effect: only the list says which Nodes are gone.
+func (t *Tracker) Inherit(previous *Tracker, watchedSince time.Time, reported []v1alpha1.DeletedNode) {
 	previous.mu.RLock()
 	defer previous.mu.RUnlock()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.reportedInGap = map[string]v1alpha1.DeletedNode{}
+	for _, node := range reported {
+		// An earlier record is about an earlier Node of that name.
+		isAfterWatch := node.DeletionTime.After(previous.downSince)
+		isInFuture := node.DeletionTime.Sub(t.clock.Now()) > timePrecision
+		if isAfterWatch && !isInFuture && node.NodeCount > 0 {
+			t.reportedInGap[node.Name] = node
+		}
+	}
 	for name, old := range previous.nodes.records {
 		if old.live && previous.downSince.Before(watchedSince) {
 			continue
@@ -100,6 +115,22 @@ func (t *Tracker) Inherit(previous *Tracker, watchedSince time.Time) {
 			t.nodes.aheadOfWatch.Insert(r)
 		}
 	}
+}
+
+// deleteMissedLocked records the deletions that a list has revealed. Unless others have reported all of them, it guesses that
+// all happened just now. It never mixes the two, because a reported count includes the Nodes that joined during the gap and a
+// guessed one does not, so that a mixture would look like a drop.
+func (t *Tracker) deleteMissedLocked(names []string) {
+	allReported := sets.KeySet(t.reportedInGap).HasAll(names...)
+	for _, name := range names {
+		r := t.nodes.records[name]
+		t.setLocked(t.nodes, r, false)
+		if allReported {
+			node := t.reportedInGap[name]
+			r.deletionTime, r.nodeCount = node.DeletionTime.Time, int(min(node.NodeCount, math.MaxInt32))
+		}
+	}
+	t.reportedInGap = nil // a later list ends another gap
 }
 
 // SetHeld records that a maxStale hold has started for a deleted Node, so that DeletedNodes passes that on.

@@ -6,8 +6,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"k8s.io/apimachinery/pkg/api/equality"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
@@ -72,4 +74,84 @@ func TestAddDeletedNodesLimitsImplausibleTimes(t *testing.T) {
 	if got := tracker.Lookup("skewed").DeletionTime; !got.Equal(skewed) {
 		t.Errorf("got %v for skewed, want %v", got, skewed)
 	}
+}
+
+// TestFirstListTakesReportedDeletions has a Tracker inherit the Nodes a, b, c and d from one whose watch ended a minute ago. Its first
+// list lacks a and b. The report always has a valid record of a.
+func TestFirstListTakesReportedDeletions(t *testing.T) {
+	const gap = time.Minute
+	for name, tc := range map[string]struct {
+		age       time.Duration // of the other record
+		node      string
+		nodeCount int64
+		wantTaken bool
+	}{
+		"all are reported":     {node: "b", age: time.Second, nodeCount: 19, wantTaken: true},
+		"one is missing":       {node: "other", age: time.Second, nodeCount: 19},
+		"just after the watch": {node: "b", age: gap - time.Second, nodeCount: 19, wantTaken: true},
+		"not after the watch":  {node: "b", age: gap, nodeCount: 19},
+		"rounded up":           {node: "b", age: -time.Second, nodeCount: 19, wantTaken: true},
+		"in the future":        {node: "b", age: -2 * time.Second, nodeCount: 19},
+		"without a Node count": {node: "b", age: time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				reported := []v1alpha1.DeletedNode{
+					{Name: "a", DeletionTime: metav1.NewTime(time.Now().Add(-10 * time.Second)), NodeCount: 20},
+					{Name: tc.node, DeletionTime: metav1.NewTime(time.Now().Add(-tc.age)), NodeCount: tc.nodeCount},
+				}
+				tracker := inheritNodes(time.Now().Add(-gap), reported, "a", "b", "c", "d")
+				applyList(tracker, "c", "d")
+
+				wantA, wantB, wantPeak := time.Now(), time.Now(), 4
+				if tc.wantTaken {
+					wantA, wantB, wantPeak = reported[0].DeletionTime.Time, reported[1].DeletionTime.Time, 20
+				}
+				a, b := tracker.Lookup("a").DeletionTime, tracker.Lookup("b").DeletionTime
+				if drop, live := tracker.CountNodes(time.Time{}); !a.Equal(wantA) || !b.Equal(wantB) || drop+live != wantPeak {
+					t.Errorf("got the times %v and %v and the peak %d, want %v, %v and %d", a, b, drop+live, wantA, wantB, wantPeak)
+				}
+			})
+		})
+	}
+}
+
+// TestOnlyListsRevealDeletions verifies that Inherit takes nothing from the report but the time and count of what the first list lacks.
+func TestOnlyListsRevealDeletions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		earlier := metav1.NewTime(time.Now().Add(-time.Second))
+		tracker := inheritNodes(time.Now().Add(-time.Minute), []v1alpha1.DeletedNode{
+			{Name: "deleted", Hostname: "alias", DeletionTime: earlier, NodeCount: 3},
+			{Name: "returned", DeletionTime: earlier, NodeCount: 100},
+			{Name: "never-seen", DeletionTime: earlier, NodeCount: 100},
+		}, "deleted", "returned", "live")
+		applyList(tracker, "returned", "live")
+
+		want := []v1alpha1.DeletedNode{{Name: "deleted", DeletionTime: earlier, NodeCount: 3}}
+		if got := tracker.DeletedNodes(); !equality.Semantic.DeepEqual(got, want) {
+			t.Errorf("got %v, want %v", got, want)
+		}
+
+		applyList(tracker, "live")
+		if got := tracker.Lookup("returned").DeletionTime; !got.Equal(time.Now()) {
+			t.Errorf("got %v for a deletion that the second list has revealed, want the current time", got)
+		}
+	})
+}
+
+// inheritNodes returns the successor of a Tracker that has watched the named Nodes until watchEnd.
+func inheritNodes(watchEnd time.Time, reported []v1alpha1.DeletedNode, names ...string) *Tracker {
+	previous, next := NewTracker(nil, nil), NewTracker(nil, nil)
+	applyList(previous, names...)
+	previous.downSince = watchEnd
+	next.Inherit(previous, time.Time{}, reported)
+	return next
+}
+
+func applyList(tracker *Tracker, names ...string) {
+	nodes := make([]metav1.PartialObjectMetadata, len(names))
+	for i, name := range names {
+		nodes[i].Name = name
+	}
+	tracker.replaceLocked(nodes)
 }

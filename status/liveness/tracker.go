@@ -18,6 +18,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/utils/clock"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -54,6 +55,8 @@ type Tracker struct {
 	// disputed holds the Nodes on which a list or a GET contradicted the cache, and of which the watch has said nothing since.
 	// The times are by the real clock.
 	disputed map[string]time.Time
+	// reportedInGap holds the deletions that others have reported since the previous Tracker's watch, by name, until the first list.
+	reportedInGap map[string]v1alpha1.DeletedNode
 
 	syncEpoch  uint64    // the epoch since which no event has been missed
 	gap        error     // why events may have been missed before syncEpoch

@@ -236,11 +236,13 @@ func (t *Tracker) replaceLocked(nodes []metav1.PartialObjectMetadata) {
 		listed.Insert(node.Name)
 	}
 	// The order of the missed events is unknown. The deletions go first, so that replacements cannot hide a mass deletion.
+	var deleted []string
 	for name, r := range t.nodes.records {
 		if r.live && !listed.Has(name) {
-			t.setLocked(t.nodes, r, false)
+			deleted = append(deleted, name)
 		}
 	}
+	t.deleteMissedLocked(deleted)
 	for _, node := range nodes {
 		t.setNodeLocked(&node, true)
 	}

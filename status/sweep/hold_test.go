@@ -326,7 +326,7 @@ func TestChurnIsNoMassDeletion(t *testing.T) {
 		"reload": func(f *driver) {
 			previous := f.tracker
 			f.start()
-			f.tracker.Inherit(previous, time.Now())
+			f.tracker.Inherit(previous, time.Now(), nil)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -455,7 +455,7 @@ func TestMissedDeletionsCountBeforeAdditions(t *testing.T) {
 		"Confirm and a reload": func(f *virtualCluster, _, _ []string) {
 			confirm(f)
 			next := liveness.NewTracker(f.client, f.clock)
-			next.Inherit(f.tracker, time.Time{})
+			next.Inherit(f.tracker, time.Time{}, nil)
 			next.Load(f.Context())
 			f.tracker = next
 			f.changeOwner()

@@ -11,25 +11,114 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
+// startWithOutrankedAgent starts six agents. The returned one watches Nodes at first, and then loses its rank. restoreRank stops
+// another agent, and waits until the returned one watches again.
+func (f *fixture) startWithOutrankedAgent() (outranked string, restoreRank func()) {
+	nodes := rankedNodes(6)
+	f.addNodes(nodes...)
+	f.start(time.Hour, nodes[1:]...)
+	f.eventually(2*time.Minute, f.isReady, f.isWatchedBy(nodes[1:]...))
+	f.start(time.Hour, nodes[0])
+	f.eventually(2*time.Minute, f.listsAgents(), f.isWatchedBy(nodes[:5]...))
+	return nodes[5], func() {
+		_ = f.stop(nodes[0]) // it cannot clear its key if the test blocks writes to the SweepReport
+		f.eventually(2*time.Minute, f.isWatchedBy(nodes[1:]...))
+	}
+}
+
+// deleteAndWait deletes Nodes, and gives the agents the time to record that.
+func (f *fixture) deleteAndWait(nodes ...string) {
+	for _, node := range nodes {
+		f.deleteNode(node)
+	}
+	f.advance(15 * time.Second)
+}
+
+func (f *fixture) hasNeverHeld() error {
+	return compare("a hold was announced", f.events.Has(f.report.Name+" TooManyStale"), false)
+}
+
+// TestScaleDownAfterGrowthStartsNoHold lets ten Nodes grow to 20 while an agent does not watch, and then deletes three.
+func TestScaleDownAfterGrowthStartsNoHold(t *testing.T) {
+	skipUnderRace(t)
+	for name, tc := range map[string]struct {
+		recorded, unrecorded []string
+	}{
+		"all deletions are recorded": {recorded: []string{"new-0", "old-0", "old-1"}},
+		"the last is not recorded":   {recorded: []string{"old-0", "old-1"}, unrecorded: []string{"old-2"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				f.addNodes(numbered("old", 4)...)
+				_, restoreRank := f.startWithOutrankedAgent()
+				f.addNodes(numbered("new", 10)...)
+				f.deleteAndWait(tc.recorded...)
+				if tc.unrecorded != nil {
+					f.injectOn("patch sweepreports", fault{err: errForbidden})
+					f.deleteAndWait(tc.unrecorded...)
+				}
+				restoreRank()
+				f.inject = nil
+
+				f.eventually(3*gracePeriod, f.hasNoEntries(tc.recorded...), f.hasNoEntries(tc.unrecorded...), f.isReady)
+				f.expect(f.hasNeverHeld, f.hasEntries(sortedKeys(f.nodes)...))
+			})
+		})
+	}
+}
+
+// TestReturningAgentKeepsPeak lets ten Nodes grow to 20 and shrink to 17 while an agent does not watch. After its return, more
+// Nodes are deleted. That drop exceeds maxStale only if it is counted from 20.
+func TestReturningAgentKeepsPeak(t *testing.T) {
+	skipUnderRace(t)
+	for name, tc := range map[string]struct {
+		left     int
+		report   fault // for the returning agent's reads of the SweepReport
+		wantHold bool
+	}{
+		"half is left":           {left: 10},
+		"less than half is left": {left: 9, wantHold: true},
+		"the report is slow":     {left: 9, report: fault{delay: 1900 * time.Millisecond}, wantHold: true},
+		// In these cases, the agent must watch all the same. It guesses, which loses the peak.
+		"the report is too slow":  {left: 9, report: fault{delay: 2100 * time.Millisecond}},
+		"the report is forbidden": {left: 9, report: fault{err: errForbidden}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				f.addNodes(numbered("old", 4)...)
+				outranked, restoreRank := f.startWithOutrankedAgent()
+				f.addNodes(numbered("new", 10)...)
+				f.deleteAndWait(numbered("old", 3)...)
+				f.injectOn("get sweepreports", tc.report, outranked)
+				restoreRank()
+				f.inject = nil
+				f.eventually(3*gracePeriod, f.hasNoEntries(numbered("old", 3)...), f.isReady)
+
+				deleted := numbered("new", len(f.nodes)-tc.left)
+				f.deleteAndWait(deleted...)
+				if tc.wantHold {
+					f.consistently(5*gracePeriod, f.hasEntries(deleted...), f.hasTargetState(status.TooManyStale))
+				} else {
+					f.eventually(2*gracePeriod, f.hasNoEntries(deleted...), f.hasNeverHeld)
+				}
+			})
+		})
+	}
+}
+
 // TestHoldSurvivesMissedEvents deletes and replaces most Nodes during a gap in the watch of some agents. Afterward, fewer than
 // half of the nodes in each widget are gone, so only the drop in the number of Nodes can hold the removals.
 func TestHoldSurvivesMissedEvents(t *testing.T) {
 	skipUnderRace(t)
 	for name, runGap := range map[string]func(f *fixture, replaceNodes func()){
 		"an agent loses and regains its rank": func(f *fixture, replaceNodes func()) {
-			nodes := rankedNodes(6)
-			f.addNodes(nodes...)
-			f.start(time.Hour, nodes[1:]...)
-			f.eventually(2*time.Minute, f.isReady, f.isWatchedBy(nodes[1:]...))
-			f.start(time.Hour, nodes[0])
-			f.eventually(2*time.Minute, f.listsAgents(), f.isWatchedBy(nodes[:5]...))
+			_, restoreRank := f.startWithOutrankedAgent()
 
 			// The entries of this node become stale only after the returning agent has reported its own view of the deletions.
 			f.join("deleted-0", nil).SetEligible(false)
 			f.advance(time.Minute)
 			replaceNodes()
-			f.stopCleanly(nodes[0])
-			f.eventually(2*time.Minute, f.isWatchedBy(nodes[1:]...))
+			restoreRank()
 			f.advance(2 * time.Minute)
 			f.network.Kill("deleted-0")
 		},
