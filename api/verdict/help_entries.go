@@ -55,7 +55,8 @@ var entryHelp = HelpSection{
 		{
 			Name: "AgentWithoutNode", Verdict: "Keep",
 			Meaning: "The Node has been missing for a grace period, but its unstale agent is still running.",
-			Advice:  "If the Node was deleted by mistake, restart the kubelet. Otherwise, stop that Node's pods on its machine, including the agent, but not an API server or etcd.",
+			Advice: "If the Node was deleted by mistake, pause the agents, restart the kubelet, and resume when all Nodes are back. " +
+				"Otherwise, stop that Node's pods on its machine, including the agent, but not an API server or etcd.",
 		},
 		{
 			Name: "ReportOnly", Verdict: "Keep",

@@ -41,7 +41,8 @@ var stateHelp = HelpSection{
 		{
 			Name:    "TooManyStale",
 			Meaning: "So many nodes are gone that it looks like a mass deletion: at least five, and more than the share in `maxStale`. Agents hold the removals, usually for an hour.",
-			Advice:  "Check that the Nodes were deleted on purpose. To skip the wait, run the sweep that `unstale status` prints.",
+			Advice: "If the Nodes were deleted by mistake, first pause the agents with `paused: true`. Then restore the Nodes, and resume when all are back. " +
+				"If they are gone for good, you can skip the wait with the sweep that `unstale status` prints.",
 		},
 		{
 			Name:    "Invalid",

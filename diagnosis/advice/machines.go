@@ -157,7 +157,8 @@ func checkRenamedHost(f *facts) *stuck.Step {
 
 // registerOrStop never says to power off the machine of a deleted Node, which may be running under a new name, or as the control plane.
 func registerOrStop(node string) string {
-	return "Restart the kubelet, so that the Node registers again. If the Node is meant to be gone, stop its pods on the machine of " + node +
+	return "If the Node was deleted by mistake, first pause unstale's agents. Then restart the kubelet, so that the Node registers again, " +
+		"and resume when all Nodes are back. If the Node is meant to be gone, stop its pods on the machine of " + node +
 		", including the agent, but not an API server or etcd."
 }
 

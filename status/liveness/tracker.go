@@ -31,7 +31,8 @@ const (
 )
 
 // NoNodesRemedy ends the errors about a cluster without Nodes.
-const NoNodesRemedy = "if the machines are still running, restart their kubelets, so that the Nodes register again"
+const NoNodesRemedy = "if the machines are still running, first pause any unstale agents, " +
+	"then restart the kubelets, so that the Nodes register again, and resume when all are back"
 
 var (
 	errNotSynced = errors.New("the watch is not established")

@@ -3,6 +3,7 @@ package simulation
 import (
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -136,6 +137,9 @@ func TestMaxStaleHoldIsReported(t *testing.T) {
 		framework.Equal(f.T, f.report.Status.Target("widgets").State, status.TooManyStale)
 		if len(f.logsMatching(`^WARN.*TooManyStale.*5 of 6`)) == 0 {
 			f.Error("no warning was logged")
+		}
+		if message := f.report.Status.Target("widgets").Message; !strings.Contains(message, "first pause the agents") {
+			f.Errorf("the message does not say what to do after a mistake: %s", message)
 		}
 	})
 }
