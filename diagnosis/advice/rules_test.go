@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -224,6 +225,7 @@ func TestNextStep(t *testing.T) {
 			})
 		}
 	}
+	removesTaint := regexp.MustCompile(`remove the (out-of-service )?taint`)
 	const stayOn, retire = "Leave the machine on", "CheckFinalizer (data)"
 
 	for _, tc := range []struct {
@@ -235,8 +237,11 @@ func TestNextStep(t *testing.T) {
 		says, omit   string
 	}{
 		{name: "forgotten taint", parts: []part{w("True", "", outOfService)}, want: "Untaint: taint node w node.kubernetes.io/out-of-service-"},
+		{name: "forgotten taint of a server", parts: []part{w("True", server, outOfService), others(2, "True", 0, server)},
+			want: "Untaint: taint node w node.kubernetes.io/out-of-service-", says: "storage driver"},
+		{name: "only server, tainted and NotReady", parts: []part{w("False", server, outOfService)}, want: "RepairMachine", says: "remove the out-of-service taint"},
 		{name: "another taint", parts: []part{w("True", "", "taints: [{key: gpu, effect: NoExecute}]"), pod(""), attached}},
-		{name: "tainted, and not Ready yet", parts: []part{w("False", "", outOfService)}, want: "RepairMachine"},
+		{name: "tainted, and not Ready yet", parts: []part{w("False", "", outOfService)}, want: "RepairMachine", says: "remove the taint"},
 
 		{name: "NotReady", parts: []part{w("False", "", ""), evicted("", ""), attached, local}, want: "RepairMachine", omit: "joining"},
 		{name: "joining", parts: []part{recently("False")}, want: "RepairMachine", says: "joining"},
@@ -542,6 +547,12 @@ func TestNextStep(t *testing.T) {
 				got, text = strings.TrimSuffix(string(step.Action)+": "+strings.Join(step.Args, " "), ": "), step.Instruction+" "+step.Expect
 				if step.Action == stuck.Wait && !strings.Contains(step.Expect, " after ") {
 					t.Errorf("the step does not say when to stop waiting: %s", text)
+				}
+				if removesTaint.MatchString(text) {
+					restarts, asksDriver := strings.Contains(text, "restart the machine before"), strings.Contains(text, "storage driver's instructions")
+					if restarts == n.ControlPlane || asksDriver != n.ControlPlane {
+						t.Errorf("want a restart before the taint is removed, or for the control plane the storage driver's instructions: %s", text)
+					}
 				}
 				if step.CanLoseData {
 					got += " (data)"

@@ -17,6 +17,10 @@ including those that are still unhealthy. Taints with other values are kept.
 First remove nodeRecovery from enforce, pause the agents, or uninstall them.
 Otherwise, they add the taint again.
 
+If a machine kept running while it was tainted, restart it before you run this
+command, because it can still have volumes mounted that other nodes now use.
+For a control plane Node, follow your storage driver's instructions instead.
+
 It requires permission to get, list and patch Nodes. The exit code is 1 if a
 Node could not be updated.`,
 		Args: cobra.NoArgs,
