@@ -165,6 +165,10 @@ case $resolv in /run/* | /var/lib/*)
 esac
 exec containerd --config "$0/config.toml"`
 
+// environ returns the environment of a node's processes. They inherit only PATH, because any other variable may point into a
+// directory that startScript hides. For example, kubectl exec fails if XDG_RUNTIME_DIR does.
+func environ() []string { return []string{"PATH=" + os.Getenv("PATH")} }
+
 // start runs containerd in new PID and mount namespaces. Unless HostNetwork is set, containerd also gets a new network
 // namespace. start waits until containerd responds, and kills containerd if no response arrives.
 func (c *Containerd) start() error {
@@ -253,7 +257,9 @@ func (c *Containerd) ResetIPAllocator() error {
 // Command returns a command that runs in the node's mount and network namespaces.
 func (c *Containerd) Command(command ...string) *exec.Cmd {
 	nsenterFlags := []string{"--target", c.PID(), "--mount", "--net", "--"}
-	return exec.Command("nsenter", append(nsenterFlags, command...)...)
+	cmd := exec.Command("nsenter", append(nsenterFlags, command...)...)
+	cmd.Env = environ()
+	return cmd
 }
 
 // PID returns the process ID of containerd, in the test's PID namespace.

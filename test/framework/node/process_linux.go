@@ -30,6 +30,7 @@ func startProcess(name, logFile string, attr *syscall.SysProcAttr, args ...strin
 
 	attr.Pdeathsig = syscall.SIGKILL
 	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Env = environ()
 	cmd.Stdout, cmd.Stderr = out, out
 	cmd.SysProcAttr = attr
 
