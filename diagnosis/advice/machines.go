@@ -18,21 +18,22 @@ func untaint(f *facts) *stuck.Step {
 		return nil
 	}
 	return &stuck.Step{
-		Action:      stuck.Untaint,
-		Instruction: "The Node is Ready, but Kubernetes never removes the out-of-service taint." + beforeUntaint(f) + " Once the machine is back for good, remove the taint:",
-		Args:        []string{"taint", "node", f.Name, corev1.TaintNodeOutOfService + "-"},
-		Expect:      "The taint then no longer keeps pods off the Node.",
+		Action: stuck.Untaint,
+		Instruction: "The Node is Ready, but Kubernetes never removes the out-of-service taint. First, " + beforeUntaint(f) +
+			" Then, if the machine is back for good, remove the taint:",
+		Args:   []string{"taint", "node", f.Name, corev1.TaintNodeOutOfService + "-"},
+		Expect: "The taint then no longer keeps pods off the Node.",
 	}
 }
 
-// beforeUntaint belongs in every step that says to remove the out-of-service taint. A storage driver that fences a tainted node ends
-// the fence with the taint, and the old mounts can then write again (rook/rook#17790).
+// beforeUntaint returns the precondition of every step that removes the out-of-service taint. A storage driver that fences a tainted
+// node ends the fence with the taint, and the old mounts can then write again (rook/rook#17790).
 func beforeUntaint(f *facts) string {
-	const risk = " If the machine kept running while it was tainted, it can still have volumes mounted that other nodes now use."
 	if f.ControlPlane {
-		return risk + " In that case, first follow your storage driver's instructions, because a restart could cost the control plane its majority."
+		return "follow your storage driver's instructions if the machine kept running while it was tainted. " +
+			"It can still have volumes mounted that other nodes now use, and a restart could cost the control plane its majority."
 	}
-	return risk + " In that case, restart the machine before you remove the taint."
+	return "restart the machine if it kept running while it was tainted, because it can still have volumes mounted that other nodes now use."
 }
 
 // checkDrain does not suggest ending the machine, because the Node is Ready, and its pods may be protected on purpose.
@@ -79,7 +80,7 @@ func repairMachine(f *facts) *stuck.Step {
 		Expect:      "Its kubelet reports, so the machine is on. " + doNotForce + " Once the machine is off, its Node becomes Unknown, and other steps follow.",
 	}
 	if f.Tainted {
-		step.Instruction += " If it needs a pod that the out-of-service taint keeps away, remove the taint." + beforeUntaint(f)
+		step.Instruction += " If it needs a pod that the out-of-service taint keeps away, remove the taint, but first " + beforeUntaint(f)
 	}
 	return step
 }
@@ -103,7 +104,7 @@ func keepControlPlane(f *facts) *stuck.Step {
 		step.Action, step.HelpURL = stuck.CheckRenamedHost, renamedHostsURL
 		step.Instruction = suspectRename(f) + " Leave the machine on, and restore its old hostname or repair its kubelet." + sharedMember
 		if f.Tainted {
-			step.Instruction += " If it is the same machine, remove the out-of-service taint from " + f.Name + "." + beforeUntaint(f)
+			step.Instruction += " If it is the same machine, remove the out-of-service taint from " + f.Name + ", but first " + beforeUntaint(f)
 		}
 	case f.Outage != "":
 		step.Action, step.HelpURL = stuck.CheckNetwork, stuck.HelpURL+"#many-nodes-at-once"
@@ -118,9 +119,9 @@ func keepControlPlane(f *facts) *stuck.Step {
 		step.Expect += " Other steps follow once the other machines of the control plane are a working majority. " +
 			"If there are too few of them, plan for an outage before you follow the page below."
 	case f.AgentRuns && f.Tainted:
-		step.Expect += " Its unstale agent is still running, so remove the out-of-service taint." + beforeUntaint(f)
+		step.Expect += " Its unstale agent is still running, so remove the out-of-service taint, but first " + beforeUntaint(f)
 	case f.Ready.Reports() && f.Tainted:
-		step.Expect += " Its kubelet reports, so remove the out-of-service taint." + beforeUntaint(f)
+		step.Expect += " Its kubelet reports, so remove the out-of-service taint, but first " + beforeUntaint(f)
 	case f.isOutOfService():
 		step.Expect += " Node recovery has tainted the Node. If you know that " + f.machine() + " is already off, overwrite that taint with " +
 			outOfService + ", and other steps follow."
@@ -184,7 +185,7 @@ func repairKubelet(f *facts) *stuck.Step {
 		Expect:      "Until then, do not free its pods or volumes, because a second copy of a pod can corrupt data. " + outcome,
 	}
 	if f.Tainted {
-		step.Instruction += " Unless you power it off, remove the out-of-service taint." + beforeUntaint(f)
+		step.Instruction += " Unless you power it off, remove the out-of-service taint, but first " + beforeUntaint(f)
 	}
 	return step
 }
@@ -271,7 +272,7 @@ func deleteNode(f *facts) *stuck.Step {
 		step.Expect += " If a finalizer still holds the Machine, a step for that follows."
 	}
 	if f.Tainted {
-		step.Expect += " If you keep the Node and the machine returns, remove the out-of-service taint." + beforeUntaint(f)
+		step.Expect += " If you keep the Node and the machine returns, remove the out-of-service taint, but first " + beforeUntaint(f)
 	}
 	if !f.HasNodeRecovery && !f.ControlPlane && !f.MachineTerminating { // node recovery would not delete those
 		step.Expect += " If Nodes die often, node recovery can take these steps for you:"

@@ -549,7 +549,7 @@ func TestNextStep(t *testing.T) {
 					t.Errorf("the step does not say when to stop waiting: %s", text)
 				}
 				if removesTaint.MatchString(text) {
-					restarts, asksDriver := strings.Contains(text, "restart the machine before"), strings.Contains(text, "storage driver's instructions")
+					restarts, asksDriver := strings.Contains(text, "restart the machine if"), strings.Contains(text, "storage driver's instructions")
 					if restarts == n.ControlPlane || asksDriver != n.ControlPlane {
 						t.Errorf("want a restart before the taint is removed, or for the control plane the storage driver's instructions: %s", text)
 					}
