@@ -94,10 +94,11 @@ func (t *Tracker) Inherit(previous *Tracker, watchedSince time.Time, reported []
 	defer previous.mu.RUnlock()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.gapStart = cmp.Or(previous.gapStart, previous.downSince) // a Tracker that has never listed has not ended its gap
 	t.reportedInGap = map[string]v1alpha1.DeletedNode{}
 	for _, node := range reported {
 		// An earlier record is about an earlier Node of that name.
-		isAfterWatch := node.DeletionTime.After(previous.downSince)
+		isAfterWatch := node.DeletionTime.After(t.gapStart)
 		isInFuture := node.DeletionTime.Sub(t.clock.Now()) > timePrecision
 		if isAfterWatch && !isInFuture && node.NodeCount > 0 {
 			t.reportedInGap[node.Name] = node
@@ -130,7 +131,7 @@ func (t *Tracker) deleteMissedLocked(names []string) {
 			r.deletionTime, r.nodeCount = node.DeletionTime.Time, int(min(node.NodeCount, math.MaxInt32))
 		}
 	}
-	t.reportedInGap = nil // a later list ends another gap
+	t.gapStart, t.reportedInGap = time.Time{}, nil // a later list ends another gap
 }
 
 // SetHeld records that a maxStale hold has started for a deleted Node, so that DeletedNodes passes that on.

@@ -139,6 +139,29 @@ func TestOnlyListsRevealDeletions(t *testing.T) {
 	})
 }
 
+// TestGapEndsWithList replaces a Tracker again, as a reload can during its first list. A record from before that counts only if
+// the replaced Tracker has not seen the Node since.
+func TestGapEndsWithList(t *testing.T) {
+	for name, hasListed := range map[string]bool{"listed": true, "not listed": false} {
+		t.Run(name, func(t *testing.T) {
+			now := time.Now()
+			replaced := inheritNodes(now.Add(-time.Hour), nil, "deleted", "live")
+			if hasListed {
+				applyList(replaced, "deleted", "live")
+			}
+			replaced.downSince = now // as Run sets it
+
+			recorded := metav1.NewTime(now.Add(-time.Minute))
+			tracker := NewTracker(nil, nil)
+			tracker.Inherit(replaced, time.Time{}, []v1alpha1.DeletedNode{{Name: "deleted", DeletionTime: recorded, NodeCount: 2}})
+			applyList(tracker, "live")
+			if isTaken := tracker.Lookup("deleted").DeletionTime.Equal(recorded.Time); isTaken == hasListed {
+				t.Errorf("the record is taken: %t, want %t", isTaken, !hasListed)
+			}
+		})
+	}
+}
+
 // inheritNodes returns the successor of a Tracker that has watched the named Nodes until watchEnd.
 func inheritNodes(watchEnd time.Time, reported []v1alpha1.DeletedNode, names ...string) *Tracker {
 	previous, next := NewTracker(nil, nil), NewTracker(nil, nil)

@@ -56,7 +56,9 @@ type Tracker struct {
 	// disputed holds the Nodes on which a list or a GET contradicted the cache, and of which the watch has said nothing since.
 	// The times are by the real clock.
 	disputed map[string]time.Time
-	// reportedInGap holds the deletions that others have reported since the previous Tracker's watch, by name, until the first list.
+	// Until the first list, gapStart is when the inherited Nodes were last watched, and reportedInGap holds the deletions that
+	// others have reported since, by name.
+	gapStart      time.Time
 	reportedInGap map[string]v1alpha1.DeletedNode
 
 	syncEpoch  uint64    // the epoch since which no event has been missed
