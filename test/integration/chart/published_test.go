@@ -33,7 +33,8 @@ func TestPauseOfPublishedChart(t *testing.T) {
 	certificate := filepath.Join(dir, "registry.crt")
 	writeFile(t, certificate, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})))
 
-	const published = "oci://ghcr.io/unstale/charts/unstale"
+	_, stop, _ := strings.Cut(framework.ReadFile(t, filepath.Join(repoRoot(t), "docs/getting-started/installation.md")), "\n## Stop\n")
+	published := regexp.MustCompile(`oci://ghcr.io/[^/]+/charts/unstale`).FindString(stop)
 	try := func(script string) (string, error) {
 		script = strings.ReplaceAll(script, "ghcr.io", server.Listener.Addr().String())
 		cmd := exec.Command("sh", "-ec", `helm() { "$HELM" "$@"; }`+"\n"+script)
@@ -59,7 +60,7 @@ func TestPauseOfPublishedChart(t *testing.T) {
 	run(`mkdir deploy && cp -R "$ROOT/deploy/chart" deploy && cp "$ROOT/Makefile" .
 for version in 0.1.0-rc.1 0.2.0; do
 	make chart TAG=v$version DATE=2000-01-01
-	helm push bin/unstale-$version.tgz oci://ghcr.io/unstale/charts
+	helm push bin/unstale-$version.tgz ` + strings.TrimSuffix(published, "/unstale") + `
 done`)
 	writeFile(t, filepath.Join(dir, "values.yaml"), "config: {presets: [kured], enforce: [kured]}")
 	const flags = " --namespace unstale --values values.yaml"
@@ -82,7 +83,6 @@ done`)
 	if out, err := try("helm upgrade unstale " + published + " --version 0.2.0 --timeout 1s" + flags); err == nil {
 		t.Fatalf("the upgrade has succeeded, although no Job can run: %s", out)
 	}
-	_, stop, _ := strings.Cut(framework.ReadFile(t, filepath.Join(repoRoot(t), "docs/getting-started/installation.md")), "\n## Stop\n")
 	history := run(regexp.MustCompile("helm history [^`]*").FindString(stop))
 	row := regexp.MustCompile(`\sdeployed\s+\S+\s+v(\S+)`).FindStringSubmatch(history)
 	if row == nil {
