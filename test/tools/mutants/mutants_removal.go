@@ -220,7 +220,7 @@ var removalMutants = []mutant{
 	{"a hold of an unlisted name starts when it is found", sweep, "TestEndOfHold",
 		"status/sweep/hold.go", "start = c.found", ""},
 	{"a hold survives the rounding of its time", sweep, "TestEndOfHold",
-		"status/liveness/deleted.go", ".Add(time.Second - 1)", ""},
+		"status/liveness/deleted.go", ".Add(timePrecision - 1)", ""},
 	{"a hold is passed on", sweep, "TestHoldContinuesBelowMaxStale/new_owner",
 		"status/sweep/reconciler.go", "r.tracker.SetHeld(it.Node)", ""},
 	{"a hold outlasts a blocker", sweep, "TestHoldContinuesBelowMaxStale/blocked_for_a_while",
