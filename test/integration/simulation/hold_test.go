@@ -11,19 +11,16 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
-// startWithOutrankedAgent starts six agents. The returned one watches Nodes at first, and then loses its rank. restoreRank stops
-// another agent, and waits until the returned one watches again.
-func (f *fixture) startWithOutrankedAgent() (outranked string, restoreRank func()) {
+// startWithOutrankedAgent starts six agents, and returns their nodes in rank order. The last agent watches Nodes at first, and then
+// loses its rank to the first.
+func (f *fixture) startWithOutrankedAgent() []string {
 	nodes := rankedNodes(6)
 	f.addNodes(nodes...)
 	f.start(time.Hour, nodes[1:]...)
 	f.eventually(2*time.Minute, f.isReady, f.isWatchedBy(nodes[1:]...))
 	f.start(time.Hour, nodes[0])
 	f.eventually(2*time.Minute, f.listsAgents(), f.isWatchedBy(nodes[:5]...))
-	return nodes[5], func() {
-		_ = f.stop(nodes[0]) // it cannot clear its key if the test blocks writes to the SweepReport
-		f.eventually(2*time.Minute, f.isWatchedBy(nodes[1:]...))
-	}
+	return nodes
 }
 
 // deleteAndWait deletes Nodes, and gives the agents the time to record that.
@@ -50,14 +47,15 @@ func TestScaleDownAfterGrowthStartsNoHold(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
 				f.addNodes(numbered("old", 4)...)
-				_, restoreRank := f.startWithOutrankedAgent()
+				nodes := f.startWithOutrankedAgent()
 				f.addNodes(numbered("new", 10)...)
 				f.deleteAndWait(tc.recorded...)
 				if tc.unrecorded != nil {
 					f.injectOn("patch sweepreports", fault{err: errForbidden})
 					f.deleteAndWait(tc.unrecorded...)
 				}
-				restoreRank()
+				_ = f.stop(nodes[0]) // it cannot clear its key while writes to the SweepReport fail
+				f.eventually(2*time.Minute, f.isWatchedBy(nodes[1:]...))
 				f.inject = nil
 
 				f.eventually(3*gracePeriod, f.hasNoEntries(tc.recorded...), f.hasNoEntries(tc.unrecorded...), f.isReady)
@@ -86,11 +84,12 @@ func TestReturningAgentKeepsPeak(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {
 				f.addNodes(numbered("old", 4)...)
-				outranked, restoreRank := f.startWithOutrankedAgent()
+				nodes := f.startWithOutrankedAgent()
 				f.addNodes(numbered("new", 10)...)
 				f.deleteAndWait(numbered("old", 3)...)
-				f.injectOn("get sweepreports", tc.report, outranked)
-				restoreRank()
+				f.injectOn("get sweepreports", tc.report, nodes[5])
+				f.stopCleanly(nodes[0])
+				f.eventually(2*time.Minute, f.isWatchedBy(nodes[1:]...))
 				f.inject = nil
 				f.eventually(3*gracePeriod, f.hasNoEntries(numbered("old", 3)...), f.isReady)
 
@@ -112,13 +111,14 @@ func TestHoldSurvivesMissedEvents(t *testing.T) {
 	skipUnderRace(t)
 	for name, runGap := range map[string]func(f *fixture, replaceNodes func()){
 		"an agent loses and regains its rank": func(f *fixture, replaceNodes func()) {
-			_, restoreRank := f.startWithOutrankedAgent()
+			nodes := f.startWithOutrankedAgent()
 
 			// The entries of this node become stale only after the returning agent has reported its own view of the deletions.
 			f.join("deleted-0", nil).SetEligible(false)
 			f.advance(time.Minute)
 			replaceNodes()
-			restoreRank()
+			f.stopCleanly(nodes[0])
+			f.eventually(2*time.Minute, f.isWatchedBy(nodes[1:]...))
 			f.advance(2 * time.Minute)
 			f.network.Kill("deleted-0")
 		},
