@@ -55,8 +55,9 @@ var entryHelp = HelpSection{
 		{
 			Name: "AgentWithoutNode", Verdict: "Keep",
 			Meaning: "The Node has been missing for a grace period, but its unstale agent is still running.",
-			Advice: "If the Node was deleted by mistake, pause the agents, restart the kubelet, and resume when all Nodes are back. " +
-				"Otherwise, stop that Node's pods on its machine, including the agent, but not an API server or etcd.",
+			Advice: "If one Node was deleted by mistake, restart its kubelet now. " +
+				"If several were, or you cannot do it at once, first pause the agents, and resume when all are back. " +
+				"If the Node is meant to be gone, stop that Node's pods on its machine, including the agent, but not an API server or etcd.",
 		},
 		{
 			Name: "ReportOnly", Verdict: "Keep",

@@ -167,9 +167,12 @@ func checkRenamedHost(f *facts) *stuck.Step {
 }
 
 // registerOrStop never says to power off the machine of a deleted Node, which may be running under a new name, or as the control plane.
+//
+// For one Node, the restart comes first, because a pause does not keep Kubernetes from deleting its pods after about a minute. For several,
+// the pause does, because the last Node to return can miss the hold.
 func registerOrStop(node string) string {
-	return "If the Node was deleted by mistake, first pause unstale's agents. Then restart the kubelet, so that the Node registers again, " +
-		"and resume when all Nodes are back. If the Node is meant to be gone, stop its pods on the machine of " + node +
+	return "If one Node was deleted by mistake, restart its kubelet now. If several were, or you cannot do it at once, first pause the agents, " +
+		"and resume when all are back. If the Node is meant to be gone, stop its pods on the machine of " + node +
 		", including the agent, but not an API server or etcd."
 }
 

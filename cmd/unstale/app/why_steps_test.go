@@ -165,8 +165,9 @@ func TestWhyDuringIncident(t *testing.T) {
 
 		blocking := why("gone-1").expect(t, exitOK, "also in 1 object")
 		blocking.expectAbsent(t, "Widget", "unstale init")
-		expectOneStep(blocking, "Wait")
-		expectOneStep(why("gone-1", "-o", "wide").expect(t, exitOK, "Widget", "unstale init"), "Wait").expectAbsent(t, "unstale init")
+		const restartOrWait = "If a Ready worker Node was deleted by mistake"
+		expectOneStep(blocking, restartOrWait)
+		expectOneStep(why("gone-1", "-o", "wide").expect(t, exitOK, "Widget", "unstale init"), restartOrWait).expectAbsent(t, "unstale init")
 		f.server.Delete(t, apiserver.Pods, f.namespace, "db-0")
 		idle := why("gone-1").expect(t, exitOK, "Widget")
 		idle.expectAbsent(t, "unstale init")
