@@ -235,7 +235,7 @@ func (e *Evidence) checkNodeState() (decision Decision, decided bool) {
 			"the Node lacks the labels of taint.nodeSelector, %s", labels.Set(e.Policy.TaintSelector)), true
 	case e.AgentAlive || e.IsLocalNode:
 		return newDecision(Refuse, verdict.AgentRunning,
-			"its agent is alive in gossip, but its kubelet is down or cannot reach the API server; repair, restart or replace the machine"), true
+			`its agent is alive in gossip, but its kubelet is down or cannot reach the API server; repair the kubelet, and see "unstale why %s"`, node.Name), true
 	case !e.awaitsTaint() && !e.mayPrune():
 		return newDecision(verdict.Keep, RecoveryDisabled, "the Node already has the taint %s", corev1.TaintNodeOutOfService), true
 	case !e.awaitsTaint() && node.controlPlaneRole() != "":

@@ -44,7 +44,7 @@ var nodeHelp = HelpSection{
 		{
 			Name: "AgentRunning", Verdict: "Refuse",
 			Meaning: "The node's unstale agent still responds, so the machine is running.",
-			Advice:  "Repair the kubelet, or restart or replace this Node's machine.",
+			Advice:  "Repair the kubelet. If you cannot, follow `unstale why NODE`, because the control plane may depend on this Node's machine.",
 		},
 		{
 			Name: "InsufficientMembers", Verdict: "Refuse",

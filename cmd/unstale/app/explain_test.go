@@ -9,7 +9,7 @@ func TestExplain(t *testing.T) {
 		expect(t, exitOK, "Entries and objects (Remove):", "The Node was deleted.").
 		expectAbsent(t, "Next step")
 	runCLI(t, "explain", "AgentRunning").
-		expect(t, exitOK, "Entries and objects (Keep):", "Nodes (Refuse):", "Next step: Repair the kubelet")
+		expect(t, exitOK, "Entries and objects (Keep):", "Nodes (Refuse):", "Next step: Repair the kubelet", "unstale why").expectAbsent(t, "restart", "replace")
 	runCLI(t, "explain", "toomanystale").expect(t, exitOK, "TooManyStale\n", "Target states:")
 	runCLI(t, "explain").expect(t, exitOK, "Nodes:", "UnknownTimeoutExceeded", "NotInstalled")
 }
