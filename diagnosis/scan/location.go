@@ -15,6 +15,8 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
+const addTargetURL = "https://github.com/unstale/unstale/blob/main/docs/concepts/targets.md#add-a-target"
+
 // Location describes a field of a resource that holds node names.
 type Location struct {
 	// Path locates the map or list, for example status.nodes. Variable segments are "*".
@@ -127,7 +129,7 @@ func (l *Location) wantedObjects(resource kube.APIResource) (objects []Object) {
 // manualStep returns nil if a generated target would remove the wanted name from the location, and nothing else. spared
 // is true if the resource also has the name in entries that must stay.
 func (l *Location) manualStep(resource kube.APIResource, name string, spared bool) *ManualStep {
-	reason := l.Unsupported(resource)
+	reason, alternative := l.Unsupported(resource), ""
 	held, isDeployed := l.wanted.heldBy != "", l.wanted.heldBy == verdict.ExternallyManaged
 	switch {
 	case reason != "":
@@ -137,6 +139,10 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 		reason = "it has finalizers or an owner"
 	case spared:
 		reason = "a new target would also cover other entries with this name, such as those of finished objects or of another cluster"
+		if !l.isObject() {
+			alternative = " If you have checked that the names in every " + resource.Kind + " are this cluster's, and that no entry of a deleted node is needed, " +
+				`a target can remove those entries all at once. See "Add a target": ` + addTargetURL
+		}
 	default:
 		return nil
 	}
@@ -179,6 +185,6 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 	default:
 		step.Instruction = "Remove " + name + " from " + l.Path + " of " + list + " by hand."
 	}
-	step.Instruction += " unstale does not, because " + reason + "."
+	step.Instruction += " unstale does not, because " + reason + "." + alternative
 	return step
 }

@@ -55,14 +55,19 @@ func TestWhyNamesTheManualStep(t *testing.T) {
 		metadata, fields      string // of the Widget "main"
 		other                 string // the fields of a second Widget
 		want, wantCommand     string
+		pointsToTargets       bool
 	}{
 		"no status subresource": {
 			noStatus: true, fields: "status: {nodeStatuses: {NODE: 1, gone-1: 1}}",
 			want: "Remove gone-1 from status.nodeStatuses of Widget NAMESPACE/main", wantCommand: "edit widgets.GROUP/main --namespace=NAMESPACE",
 		},
 		"also in a finished object": {
-			fields: "status: {nodes: [NODE, gone-1]}", other: "status: {phase: Succeeded, nodes: [NODE, gone-1]}",
+			fields: "status: {nodes: [NODE, gone-1]}", other: "status: {phase: Succeeded, nodes: [NODE, gone-1]}", pointsToTargets: true,
 			want: "of Widget NAMESPACE/main by hand", wantCommand: "edit widgets.GROUP/main --namespace=NAMESPACE --subresource=status",
+		},
+		"also in an object with only deleted nodes": {
+			fields: "status: {nodes: {NODE: 1, gone-1: 1}}", other: "status: {nodes: {gone-1: 1, gone-2: 1}}", pointsToTargets: true,
+			want: "are this cluster's", wantCommand: "edit widgets.GROUP/main --namespace=NAMESPACE --subresource=status",
 		},
 		"object next to a finished one": {
 			fields: "spec: {nodeName: gone-1}", other: "spec: {nodeName: gone-1}\nstatus: {phase: Succeeded}",
@@ -104,6 +109,7 @@ func TestWhyNamesTheManualStep(t *testing.T) {
 				texts, commands = append(texts, advice.Text), append(commands, advice.Commands...)
 			}
 			result{stdout: f.normalize(strings.Join(texts, "\n"))}.expect(t, exitOK, tc.want)
+			framework.Equal(t, strings.Contains(strings.Join(texts, "\n"), "#add-a-target"), tc.pointsToTargets)
 			if tc.wantCommand != "" {
 				tc.wantCommand = "kubectl " + tc.wantCommand + " --kubeconfig=FILE --context=test"
 			}
