@@ -18,6 +18,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/tools/cache"
 	"k8s.io/utils/clock"
 
 	"github.com/unstale/unstale/api/verdict"
@@ -179,7 +180,7 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 	log := s.undo.Logger.With(zap.String("namespace", resource.Namespace), zap.String("name", resource.Name))
 	records := s.undoRecords(batch.Items, entries)
 	if err := s.undo.Write(batch.Reason, records...); err != nil {
-		return nil, fmt.Errorf("nothing was removed from %s: %w", resource.NamespacedName, err)
+		return nil, fmt.Errorf("nothing was removed from %s: %w", cache.ObjectName(resource.NamespacedName), err)
 	}
 
 	patch := s.removalPatch(resource, nodes)
@@ -287,10 +288,10 @@ func (s *Store) getResource(ctx context.Context, key types.NamespacedName) (*doc
 	}
 	resource, err := document.ParseResource(body, s.target.Paths)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", key, err)
+		return nil, fmt.Errorf("%s: %w", cache.ObjectName(key), err)
 	}
 	if resource.NamespacedName != key {
-		return nil, fmt.Errorf("%s: the server returned %s instead", key, resource.NamespacedName)
+		return nil, fmt.Errorf("%s: the server returned %s instead", cache.ObjectName(key), cache.ObjectName(resource.NamespacedName))
 	}
 	return resource, nil
 }

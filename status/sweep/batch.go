@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"k8s.io/client-go/tools/cache"
+
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/internal/deadline"
@@ -37,7 +39,7 @@ func (r *run) selectBatch(expired []*item) []*item {
 		switch {
 		case it.Size() > status.MaxRemovalsLimit:
 			err := status.Errorf(status.Invalid, "%s has %d entries of %s, more than one write can remove; remove them by hand",
-				r.key, it.Size(), it.Node)
+				cache.ObjectName(r.key), it.Size(), it.Node)
 			it.decision = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
 			r.addError(err)
 		case len(batch) == maxItems || it.Size() > entriesLeft:

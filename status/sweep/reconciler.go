@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/tools/cache"
 	"k8s.io/utils/clock"
 	"k8s.io/utils/lru"
 
@@ -212,7 +213,7 @@ func (r *run) abort(err error) status.TargetReport {
 	if kube.IsNotFound(err) {
 		r.setRetained(r.state, 0, 0)
 		*r.state = keyState{}
-		err = status.Errorf(status.OK, "%s does not exist", r.key)
+		err = status.Errorf(status.OK, "%s does not exist", cache.ObjectName(r.key))
 	}
 	r.addError(err)
 	return r.report

@@ -97,14 +97,15 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 		return nil // only the user knows where standard output was saved
 	}
 	description := "Restore them"
-	if result.Removed == 1 {
+	switch restorable := result.Removed - result.Unrestorable; {
+	case result.Unrestorable == result.Approved:
+		return nil
+	case restorable == 0: // Removed counts only confirmed writes, and the reports have only the errors of the last attempt
+		description = "If a write succeeded despite an error, undo it"
+	case result.Unrestorable > 0:
+		description = fmt.Sprintf("Restore the other %d", restorable)
+	case restorable == 1:
 		description = "Restore it"
-	}
-	if result.Unrestorable > 0 {
-		if result.Unrestorable == result.Removed {
-			return nil
-		}
-		description = fmt.Sprintf("Restore the other %d", result.Removed-result.Unrestorable)
 	}
 	args := []string{undoFile}
 	if plan.Tally.Objects > 0 {

@@ -554,6 +554,59 @@ func TestSweepOffersOnlyWhatCanBeRestored(t *testing.T) {
 	f.sweep().expect(t, exitOK, "Restore it:").expectAbsent(t, "cannot be restored")
 }
 
+func TestDeniedSweepClaimsNoRemoval(t *testing.T) {
+	f := newFixture(t)
+	f.proxy.SetFault(apiserver.On(patchPolicy, forbiddenFault("patch", "topologyawarepolicies")))
+	f.sweep().expect(t, exitFailed, "Removed 0 of 3").expectAbsent(t, "Restore")
+	f.expectKeys(allKeys)
+}
+
+// TestSweepOffersUndoOfUnconfirmedWrite loses the response to a patch, and then denies all requests for the policy, so that the
+// last error does not show that the patch was applied.
+func TestSweepOffersUndoOfUnconfirmedWrite(t *testing.T) {
+	t.Parallel()
+	for name, unrestorable := range map[string]int{"alone": 0, "next to a removal that cannot be undone": 1} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			if unrestorable > 0 {
+				crd := f.installWidgets()
+				f.applyWidgetWithMetadata(crd, "deleted", "finalizers: [example.com/on-gone-a]", "")
+				f.startDeletion(crd.GVR(), "deleted")
+				f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" +
+					f.widgetTarget(crd, "finalizers", `paths: [{path: metadata.finalizers, pattern: '^example\.com/on-(.+)$'}]`))
+			}
+			var patched atomic.Bool
+			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+				switch class := apiserver.Class(r); {
+				case class == patchPolicy:
+					patched.Store(true)
+					return &apiserver.Fault{DropResponse: true}
+				case class == getPolicy && patched.Load():
+					return forbiddenFault("get", "topologyawarepolicies")
+				}
+				return nil
+			})
+			file := filepath.Join(t.TempDir(), "undo.jsonl")
+			f.sweep("--undo-file", file, "--batch-size=1").
+				expect(t, exitFailed, fmt.Sprintf("Removed %d of", unrestorable), "unstale undo "+file).expectAbsent(t, "Restore")
+			framework.Equal(t, len(statusKeys(f.getPolicyObject())), 4)
+
+			f.proxy.SetFault(nil)
+			f.run("undo", "--yes", file)
+			f.expectKeys(allKeys)
+		})
+	}
+}
+
+func TestErrorsNameClusterScopedObjects(t *testing.T) {
+	f := newFixture(t)
+	crd := apiserver.CRD{Group: apiserver.Unique("group") + ".example.com", ClusterScoped: true}
+	f.server.Install(t, crd.YAML())
+	f.server.Apply(t, "", "{apiVersion: "+crd.Group+"/v1, kind: Widget, metadata: {name: o-1}, status: {nodes: text}}")
+	f.configure("entries: [{name: widgets, resource: {group: " + crd.Group + ", version: v1, resource: widgets}, paths: [{path: status.nodes}]}]")
+	f.run("plan").expect(t, exitFailed, " o-1: ").expectAbsent(t, "/o-")
+}
+
 // TestEntriesOfADeletedResourceCannotBeRestored has two targets in the same resources. Whether both remove something depends on
 // which is faster, so the test does not run a sweep.
 func TestEntriesOfADeletedResourceCannotBeRestored(t *testing.T) {
