@@ -96,7 +96,7 @@ func (a *Adviser) forUnverifiedItems(node *scan.Node, name string) (steps []Advi
 		}
 	}
 	if len(targets) > 0 {
-		steps = append(steps, Advice{"Review and confirm the removal:", []string{a.Sweep(append(sets.List(targets), "--node="+name)...)}})
+		steps = append(steps, Advice{Text: "Review and confirm the removal:", Commands: []string{a.Sweep(append(sets.List(targets), "--node="+name)...)}})
 	}
 	return steps
 }
@@ -122,7 +122,7 @@ func (a *Adviser) forGuesses(guesses []scan.Guess, name string) (steps []Advice)
 		}
 	}
 	if len(resources) > 0 {
-		steps = append(steps, Advice{"Generate a target for " + strings.Join(resources, ", ") + ", and then review and confirm the removal:", commands})
+		steps = append(steps, Advice{Text: "Generate a target for " + strings.Join(resources, ", ") + ", and then review and confirm the removal:", Commands: commands})
 	}
 	if len(others) > 0 {
 		steps = append(steps, Advice{Text: "That sweep removes only this name. Other names have no Node either: " + strings.Join(others, ", ") +
@@ -140,7 +140,7 @@ func (a *Adviser) forMentions(node *scan.Node, guesses []scan.Guess) (steps []Ad
 	for _, mention := range node.Mentions {
 		if mention.Finalizer != "" && mention.Terminating && !slices.ContainsFunc(guesses, func(g scan.Guess) bool { return g.Resource == mention.Resource }) {
 			step := removeFinalizer(mention.String(), mention.Kubectl("patch")[1:], mention.Finalizer, mention.FinalizerIndex, "")
-			steps = append(steps, Advice{step.Instruction, []string{a.Kubectl(step.Args)}})
+			steps = append(steps, Advice{Text: step.Instruction, Commands: []string{a.Kubectl(step.Args)}})
 		}
 	}
 	return steps

@@ -23,6 +23,8 @@ const (
 type Advice struct {
 	Text     string   `json:"text"`
 	Commands []string `json:"commands,omitempty"`
+	// Item is set if Text says what to do about that kept item. Such advice has no commands.
+	Item *scan.Item `json:"-"`
 }
 
 // Adviser adds advice to the result of a scan. All functions are required.
@@ -129,7 +131,7 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 		if len(all) > 0 || node.NextStep != nil {
 			label = "Later"
 		}
-		all = append(all, Advice{label + rest, commands})
+		all = append(all, Advice{Text: label + rest, Commands: commands})
 	}
 
 	mayHaveTarget := len(result.PossiblyStale) > 0 || (isLost(node) && len(node.Mentions) > 0)
@@ -143,6 +145,7 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 		if !seen.Has(item.Advice) {
 			seen.Insert(item.Advice)
 			add(strings.TrimPrefix(item.Advice, nextStep) + " See " + item.Object.String() + " above.")
+			all[len(all)-1].Item = &item
 		}
 	}
 	for _, lock := range a.forLocks(node, name) {

@@ -61,10 +61,10 @@ func (a *Adviser) itemsWithOwnSweep(node *scan.Node) (items []*scan.Item) {
 func (a *Adviser) ownSweep(node *scan.Node, item *scan.Item, name string) Advice {
 	commands := []string{a.Sweep(a.Target(item.Target).Argument, "--node="+name)}
 	if item.IsLock {
-		return Advice{release(node, item, name), commands}
+		return Advice{Text: release(node, item, name), Commands: commands}
 	}
 	text := "A Node can be deleted while its machine reboots. Only if the machine is gone, and not rebooting, release " + item.RequiredArgument + ":"
-	return Advice{text, commands}
+	return Advice{Text: text, Commands: commands}
 }
 
 // releaseAfter numbers the conditions, each of which continues "check that", and ends with the release of what.

@@ -26,6 +26,16 @@ const (
 	unlimitedMaxStale = 100
 )
 
+// HoldKind is the kind of a hold's cause. It serves only to group messages.
+type HoldKind string
+
+// Valid kinds.
+const (
+	StaleShare  HoldKind = "StaleShare"  // too many of the items under one key are stale
+	NodeDrop    HoldKind = "NodeDrop"    // the cluster has lost too many Nodes within HoldDuration
+	EarlierHold HoldKind = "EarlierHold" // neither is true now, but a hold that one of them has started continues
+)
+
 // exceedsMaxStale reports whether at least minHeld items or Nodes are gone, and more than target.MaxStale percent.
 func exceedsMaxStale(target *status.Target, gone, live int) bool {
 	return gone >= minHeld && gone*100 > target.MaxStale*(gone+live)
@@ -55,7 +65,7 @@ func (r *run) applyHold(stale []*item) string {
 		return ""
 	}
 	now := r.now()
-	cause := r.maxStaleExcess()
+	cause, _ := r.maxStaleExcess()
 	exceeded := cause != ""
 	// The items of a mass deletion can become stale only after replacements have joined, for example once their agents stop.
 	lastDrop := r.tracker.LastDrop(now.Add(-HoldDuration), func(drop, left int) bool { return exceedsMaxStale(&r.target, drop, left) })
@@ -83,12 +93,13 @@ func (r *run) applyHold(stale []*item) string {
 }
 
 // maxStaleExcess describes the share that exceeds maxStale now, or returns "" if none does.
-func (r *run) maxStaleExcess() string {
+func (r *run) maxStaleExcess() (cause string, kind HoldKind) {
 	staleItems, liveItems := r.snapshot.stale, r.snapshot.live
 	lostNodes, liveNodes := r.tracker.CountNodes(r.now().Add(-HoldDuration))
 	var share string
 	switch {
 	case exceedsMaxStale(&r.target, staleItems, liveItems):
+		kind = StaleShare
 		items := "objects"
 		if r.target.Kind() == status.KindEntries {
 			items = "node names" // all entries under one name count as one item
@@ -98,11 +109,12 @@ func (r *run) maxStaleExcess() string {
 			share = fmt.Sprintf("%d of all %d %s have no Node", staleItems, staleItems+liveItems, items)
 		}
 	case exceedsMaxStale(&r.target, lostNodes, liveNodes):
+		kind = NodeDrop
 		share = fmt.Sprintf("%d of %d Nodes were deleted within an hour", lostNodes, lostNodes+liveNodes)
 	default:
-		return ""
+		return "", ""
 	}
-	return fmt.Sprintf("%s, which exceeds maxStale: %d%%", share, r.target.MaxStale)
+	return fmt.Sprintf("%s, which exceeds maxStale: %d%%", share, r.target.MaxStale), kind
 }
 
 // wouldHold returns what applyHold would return for items that were found just now. It starts no grace period and no hold.
@@ -118,9 +130,10 @@ func (r *run) wouldHold(stale []*item) string {
 
 // overLimit returns why the stale items need a review, or "". An excess counts however old the deletions seem, because the
 // agents that recorded them may have stopped since.
-func (r *run) overLimit(stale []*item) string {
+func (r *run) overLimit(stale []*item) (cause string, kind HoldKind) {
 	if len(stale) == 0 {
-		return ""
+		return "", ""
 	}
-	return cmp.Or(r.maxStaleExcess(), r.wouldHold(stale))
+	excess, kind := r.maxStaleExcess()
+	return cmp.Or(excess, r.wouldHold(stale)), cmp.Or(kind, EarlierHold)
 }

@@ -19,13 +19,22 @@ type Plan struct {
 	// Tally counts the removals. Targets in Report mode contribute none.
 	Tally status.Tally
 	// OverLimit describes each resource or set of objects that exceeds maxStale, or whose removals agents hold.
-	OverLimit []string
+	OverLimit []OverLimit
 	// SkipOverLimit leaves those out, for a plan that nobody is going to review. Set it before Add.
 	SkipOverLimit bool
 
 	client  *kube.Client
 	tracker *liveness.Tracker
 	targets []plannedTarget
+}
+
+// OverLimit says why the removals from one resource or set of objects need a review.
+type OverLimit struct {
+	Target string // name of the target
+	IsLock bool   // the target is a lock
+	Kind   HoldKind
+	// Message names the resource and the cause. It can be the same for several targets.
+	Message string
 }
 
 type plannedTarget struct {
@@ -53,15 +62,16 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 	var (
 		approved  approvedItems
 		size      int
-		overLimit []string
+		overLimit []OverLimit
 	)
 	addStaleItems := func(r *run, stale []*item) {
 		if r.target.Mode != status.Enforce {
 			return
 		}
-		cause := r.overLimit(stale)
+		cause, kind := r.overLimit(stale)
 		if cause != "" {
-			overLimit = append(overLimit, fmt.Sprintf("%s: %s", r.ref(), cause))
+			message := fmt.Sprintf("%s: %s", r.ref(), cause)
+			overLimit = append(overLimit, OverLimit{Target: target.Name, IsLock: target.Lock, Kind: kind, Message: message})
 		}
 		for _, it := range stale {
 			if cause != "" && p.SkipOverLimit {

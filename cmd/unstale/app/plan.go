@@ -35,7 +35,7 @@ func (o *planOutputOptions) addFlags(cmd *cobra.Command) {
 }
 
 func addShowAllFlag(cmd *cobra.Command, showAll *bool) {
-	cmd.Flags().BoolVar(showAll, "all", false, "Also list live entries, and combine no rows")
+	cmd.Flags().BoolVar(showAll, "all", false, "Also list live entries, and combine no rows or warnings")
 }
 
 // printPlan fails if the plan is incomplete, or with --exit-code if an item is not live, even in a skipped target.
@@ -133,7 +133,7 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	}
 	hints = append(hints, c.explainKeptLocks(plan.Reports)...)
 	c.warnAboutBuiltinPresets(reports)
-	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints}, skipped...)
+	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, OverLimit: plan.OverLimit, Hints: hints}, skipped...)
 	return cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))
 }
 
@@ -161,8 +161,8 @@ func (c *cluster) explainKeptLocks(reports []status.TargetReport) (hints []print
 
 // warnAbout adds the warnings about maxStale, locks, enforce, paused and --node. skipped has the reports of targets outside the plan.
 func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
-	for _, cause := range plan.OverLimit { // several targets can have the same resource
-		c.addWarning(errors.New(cause))
+	for _, over := range plan.OverLimit { // several targets can have the same resource
+		c.addWarning(errors.New(over.Message))
 	}
 	for _, resource := range slices.Sorted(maps.Keys(c.unserved)) {
 		c.addWarning(fmt.Errorf("%s was not checked: %w", resource, c.unserved[resource]))

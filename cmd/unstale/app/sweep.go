@@ -164,6 +164,6 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, included, skipped []status.
 	c.warnAboutBuiltinPresets(plan.Reports)
 
 	out, format := o.planOutput(c.cmd)
-	printed := &printer.Plan{Header: c.newHeader("Plan"), Targets: plan.Reports, ShowAll: o.showAll, Hints: hints}
+	printed := &printer.Plan{Header: c.newHeader("Plan"), Targets: plan.Reports, OverLimit: plan.OverLimit, ShowAll: o.showAll, Hints: hints}
 	return plan, skippedPlan.Reports, printed.Print(out, c.cmd.ErrOrStderr(), format)
 }

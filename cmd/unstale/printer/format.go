@@ -142,6 +142,38 @@ func Describe(t status.Tally) string {
 	return Count(t.Entries, "entry") + " and " + Count(t.Objects, "object")
 }
 
+// maxSimilarLines is the number of similar lines above which only the first is shown, and the others are counted.
+const maxSimilarLines = 3
+
+// targetLine is a line about one of a target's objects. Lines are similar if they have the same target and kind of cause.
+type targetLine struct {
+	text, target, cause string
+	isLock              bool
+}
+
+// combineSimilar returns the text to show for each line. Unless listAll is set, the first of many similar lines counts the others,
+// whose text is then empty. It never combines locks, or lines without a target.
+func combineSimilar(lines []targetLine, listAll bool) []string {
+	type group struct{ target, cause string }
+	counts, shown := map[group]int{}, map[group]bool{}
+	for _, line := range lines {
+		if line.target != "" && !line.isLock {
+			counts[group{line.target, line.cause}]++
+		}
+	}
+	texts := make([]string, len(lines))
+	for i, line := range lines {
+		switch g := (group{line.target, line.cause}); {
+		case listAll || counts[g] <= maxSimilarLines:
+			texts[i] = line.text
+		case !shown[g]:
+			shown[g] = true
+			texts[i] = fmt.Sprintf("%s (and %d more like it in target %s; use -o wide)", line.text, counts[g]-1, line.target)
+		}
+	}
+	return texts
+}
+
 func joinNames(names []string) string {
 	const maxListedNames = 8
 	return phrase.List(names, maxListedNames)

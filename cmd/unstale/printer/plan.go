@@ -14,6 +14,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/sweep"
 )
 
 // Plan is the output of the plan command, and the first output of sweep.
@@ -24,7 +25,9 @@ type Plan struct {
 	PossiblyStale []verdict.Forwarding `json:"possiblyStale,omitempty"`
 	// ListPodIPs is a command that prints the IPs of all pods. It is required with PossiblyStale.
 	ListPodIPs string `json:"-"`
-	// ShowAll includes live entries in the text, and combines no rows. Structured output always has them.
+	// OverLimit describes those of Warnings that the text may combine.
+	OverLimit []sweep.OverLimit `json:"-"`
+	// ShowAll includes live entries in the text, and combines no rows or warnings. Structured output always has them.
 	ShowAll bool   `json:"-"`
 	Hints   []Hint `json:"-"`
 }
@@ -38,7 +41,7 @@ func (p *Plan) Print(out, errOut io.Writer, format Format) error {
 		p.writeFooter(&footer, true)
 	case Name:
 		p.writeNames(&rows)
-		p.writeWarnings(&footer)
+		p.writeCombinedWarnings(&footer, false)
 	default:
 		return Print(out, format, p)
 	}
@@ -75,11 +78,32 @@ func (p *Plan) writeFooter(out *Buffer, wide bool) {
 		out.fillFrom(0, 0, "Deleting an object also deletes its dependents, including any claims and volumes that it owns. "+
 			"A sweep does not check for those, and they cannot be restored.", out.Width)
 	}
-	for _, warning := range p.Warnings {
-		out.fill("Warning: ", warning, out.Width)
-	}
+	p.writeCombinedWarnings(out, wide)
 	p.writePossiblyStale(out)
 	writeHints(out, p.Hints)
+}
+
+// writeCombinedWarnings combines the similar warnings of OverLimit, so that they cannot push the plan off the screen.
+func (p *Plan) writeCombinedWarnings(out *Buffer, wide bool) {
+	overLimit := map[string][]targetLine{} // by warning, which several targets can share
+	for _, o := range p.OverLimit {
+		overLimit[o.Message] = append(overLimit[o.Message], targetLine{text: o.Message, target: o.Target, cause: string(o.Kind), isLock: o.IsLock})
+	}
+	var lines []targetLine
+	for _, warning := range p.Warnings {
+		if ofTargets, ok := overLimit[warning]; ok {
+			lines = append(lines, ofTargets...)
+		} else {
+			lines = append(lines, targetLine{text: warning})
+		}
+	}
+	seen := sets.New("")
+	for _, warning := range combineSimilar(lines, wide || p.ShowAll) {
+		if !seen.Has(warning) {
+			seen.Insert(warning)
+			out.fill("Warning: ", warning, out.Width)
+		}
+	}
 }
 
 func (p *Plan) writePossiblyStale(out *Buffer) {

@@ -93,11 +93,18 @@ func countReferences(node *scan.Node) int {
 }
 
 func (w *Why) writeAdvice(out *Buffer) {
-	for _, a := range w.Advice {
+	var lines []targetLine
+	for _, a := range w.Advice { // a preset's manual step is repeated for each object that it names
+		lines = append(lines, lineOf(a.Item, a.Text))
+	}
+	for i, text := range combineSimilar(lines, w.Wide) {
+		if text == "" {
+			continue
+		}
 		out.Printf("\n")
-		out.fillFrom(0, 0, a.Text, out.Width)
-		for i, command := range a.Commands {
-			if i == 0 {
+		out.fillFrom(0, 0, text, out.Width)
+		for j, command := range w.Advice[i].Commands {
+			if j == 0 {
 				out.Printf("\n")
 			}
 			out.Printf("  %s\n", command)
@@ -190,15 +197,15 @@ func (s *Scan) writeStuck(out *Buffer, node *scan.Node) {
 		}
 		return append(lines[:maxListed], fmt.Sprintf("and %d more; use -o wide", len(lines)-maxListed))
 	}
-	var blocks, pods, volumes []string
+	var blocks, locks, pods, volumes []string
 	for _, blocked := range node.Blocks {
-		line := blocked.String()
 		if blocked.Lock {
-			line += ", which this node holds. " + cmp.Or(blocked.Impact, "No other node can take it.")
+			locks = append(locks, blocked.String()+", which this node holds. "+cmp.Or(blocked.Impact, "No other node can take it."))
+		} else {
+			blocks = append(blocks, blocked.String())
 		}
-		blocks = append(blocks, line)
 	}
-	writeList(out, "Blocks:", first(blocks))
+	writeList(out, "Blocks:", append(first(blocks), locks...))
 
 	for _, pod := range node.Pods {
 		line := "Pod " + cache.NewObjectName(pod.Namespace, pod.Name).String() + ": " + pod.Message
@@ -231,10 +238,10 @@ func (s *Scan) writeStuck(out *Buffer, node *scan.Node) {
 
 // writeLeftovers writes the node's entries and objects, and the other objects that mention it.
 func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
-	var inUse []string
 	type group struct{ heading, advice string }
-	var groups []group
-	locations := map[group][]string{}
+	inUse := group{heading: "These become stale once the Node is deleted:"}
+	var lines []targetLine
+	var groupOfLine []group
 	for _, item := range node.Items {
 		location := strings.TrimSuffix(item.Object.String()+", "+item.Path, ", ")
 		if item.IsLock {
@@ -243,30 +250,31 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 			}
 			location = item.Lock().String()
 		}
+		g := group{headingOf(&item), item.Advice}
 		if item.Reason == verdict.NodeExists {
+			if ownedByNode.Has(item.Resource) {
+				continue
+			}
+			target := item.Target
 			if slices.ContainsFunc(s.Targets, func(t scan.Target) bool { return t.Name == item.Target && t.Mode != v1alpha1.Enforce }) {
-				item.Target += ", report only"
+				target += ", report only"
 			}
-			if !ownedByNode.Has(item.Resource) {
-				inUse = append(inUse, location+" ("+item.Target+")")
-			}
+			g, location = inUse, location+" ("+target+")"
+		}
+		lines, groupOfLine = append(lines, lineOf(&item, location)), append(groupOfLine, g)
+	}
+
+	groups, locations := []group{inUse}, map[group][]string{inUse: {}}
+	for i, location := range combineSimilar(lines, s.Wide) {
+		if location == "" {
 			continue
 		}
-		g := group{fmt.Sprintf("A sweep would keep (%s: %s):", item.Reason, item.Message), item.Advice}
-		switch {
-		case item.Class == v1alpha1.Stale && item.RequiredArgument != "":
-			g.heading = "Kept, unless you name " + item.RequiredArgument + " in a sweep:"
-		case item.Message == status.NodeGone:
-			g.heading = "A sweep would remove:"
-		case item.Class == v1alpha1.Stale:
-			g.heading = "A sweep would remove (" + item.Message + "):"
-		}
+		g := groupOfLine[i]
 		if locations[g] == nil {
 			groups = append(groups, g)
 		}
 		locations[g] = append(locations[g], location)
 	}
-	writeList(out, "These become stale once the Node is deleted:", inUse)
 	for _, g := range groups {
 		if withAdvice && g.advice != "" {
 			locations[g] = append(locations[g], g.advice)
@@ -277,9 +285,29 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 	writeList(out, "Other objects that mention the name:", s.describeMentions(node.Mentions))
 }
 
+func headingOf(item *scan.Item) string {
+	switch {
+	case item.Class == v1alpha1.Stale && item.RequiredArgument != "":
+		return "Kept, unless you name " + item.RequiredArgument + " in a sweep:"
+	case item.Message == status.NodeGone:
+		return "A sweep would remove:"
+	case item.Class == v1alpha1.Stale:
+		return "A sweep would remove (" + item.Message + "):"
+	}
+	return fmt.Sprintf("A sweep would keep (%s: %s):", item.Reason, item.Message)
+}
+
+// lineOf returns a line about an item, which may be nil. Unverified items share a heading, so their cause includes what a sweep
+// with --node would decide.
+func lineOf(item *scan.Item, text string) targetLine {
+	if item == nil {
+		return targetLine{text: text}
+	}
+	return targetLine{text: text, target: item.Target, cause: headingOf(item) + string(item.IfNode.Reason), isLock: item.IsLock}
+}
+
 // describeMentions returns a line for each mention, or one for all those of a resource that has many. They are sorted by resource.
 func (s *Scan) describeMentions(mentions []scan.Mention) (lines []string) {
-	const maxListed = 3
 	counts := map[string]int{}
 	for _, mention := range mentions {
 		counts[mention.Resource]++
@@ -289,7 +317,7 @@ func (s *Scan) describeMentions(mentions []scan.Mention) (lines []string) {
 		if mention.Terminating {
 			line += " (terminating)"
 		}
-		if count := counts[mention.Resource]; count > maxListed && !s.Wide {
+		if count := counts[mention.Resource]; count > maxSimilarLines && !s.Wide {
 			if i == 0 || mentions[i-1].Resource != mention.Resource {
 				lines = append(lines, fmt.Sprintf("%s and %d more of that kind; use -o wide", line, count-1))
 			}

@@ -143,6 +143,20 @@ var cliMutants = []mutant{
 		"diagnosis/advice/storage.go", "len(f.Pods)+len(f.attachments) == 0", "len(f.Pods) == 0"},
 	{"a Node is not deleted after a partial read", steps, "TestNextStep/attachments_unknown",
 		"diagnosis/advice/rules.go", "{deleteNode, machineOff | fullRead}", "{deleteNode, machineOff}"},
+	{"a renamed host is offered no restart", steps, "TestStepAfterMistakenDeletion",
+		"diagnosis/advice/pods.go", `f.RenamedTo != ""`, "false"},
+
+	// What a shortened list must not hide.
+	{"shortening hides no second target", cli, "TestLongPlan",
+		"status/sweep/plan.go", "Target: target.Name", `Target: "a"`},
+	{"shortening hides no drop in the number of Nodes", cli, "TestLongPlan",
+		"status/sweep/hold.go", "kind = NodeDrop", "kind = StaleShare"},
+	{"shortening hides no earlier hold", cli, "TestLongPlan",
+		"status/sweep/hold.go", "cmp.Or(kind, EarlierHold)", "cmp.Or(kind, StaleShare)"},
+	{"shortening hides no second heading", cli, "TestLongWhy",
+		"cmd/unstale/printer/why.go", "cause: headingOf(item) + ", "cause: "},
+	{"shortening hides no lock", cli, "TestLongWhy",
+		"cmd/unstale/printer/format.go", " && !line.isLock", ""},
 
 	// What a removal sets off.
 	{"no deletion is offered for an owner of storage", cli, "TestNoDeletionOfStorageOwners",
