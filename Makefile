@@ -117,7 +117,7 @@ test: ## Run the tests that need only Linux, Go, git and make (ARGS is passed to
 	@test/tools/preflight.sh linux go
 	@test/tools/controlplane/build.sh >/dev/null
 	@test/tools/tool.sh gotestsum >/dev/null
-	@echo "Compiling the tests. Compiling and running them takes 6 to 9 minutes on 2 cores." >&2
+	@echo "Compiling the tests. Compiling and running them takes 6 to 11 minutes on 2 cores." >&2
 	@go list -export -test ./... >/dev/null
 	@echo "Running the unit tests, the simulations, and the tests against a real API server. For the other tests, see make help." >&2
 	@echo "Each package appears when it finishes, and the slowest take a few minutes." >&2
