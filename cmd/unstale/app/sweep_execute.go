@@ -62,7 +62,13 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 	} else if undoWriter, err = undo.Create(undoFile); err != nil {
 		return fmt.Errorf("create the undo file: %w; choose another with --undo-file", err)
 	}
-	undoLog := status.UndoLog{ClusterUID: clusterUID, Save: undoWriter.Write}
+	var attempted atomic.Int64 // entries and objects that a write may have removed; a retry counts them again
+	undoLog := status.UndoLog{ClusterUID: clusterUID, Save: func(records ...status.UndoRecord) error {
+		for _, record := range records {
+			attempted.Add(int64(max(len(record.Entries), 1)))
+		}
+		return undoWriter.Write(records...)
+	}}
 	if o.verbosity > 0 {
 		undoLog.Logger = newLogger(c.cmd.ErrOrStderr(), logFormatConsole, zap.InfoLevel)
 	}
@@ -98,7 +104,7 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 	}
 	description := "Restore them"
 	switch restorable := result.Removed - result.Unrestorable; {
-	case result.Unrestorable == result.Approved:
+	case result.Unrestorable == int(attempted.Load()):
 		return nil
 	case restorable == 0: // Removed counts only confirmed writes, and the reports have only the errors of the last attempt
 		description = "If a write succeeded despite an error, undo it"

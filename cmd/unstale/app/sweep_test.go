@@ -552,6 +552,12 @@ func TestSweepOffersOnlyWhatCanBeRestored(t *testing.T) {
 	framework.Equal(t, f.getWidget(crd, "held").GetFinalizers(), []string{"example.com/other"})
 
 	f.sweep().expect(t, exitOK, "Restore it:").expectAbsent(t, "cannot be restored")
+
+	// An approved entry that the sweep never tries to remove is no reason for an undo.
+	apply("deleted", "example.com/on-gone-a", true)
+	apply("staying", "example.com/on-gone-a", false)
+	f.proxy.SetFault(apiserver.On("PATCH "+crd.Name(), &apiserver.Fault{Before: func(*http.Request) { apply("staying", "", false) }}))
+	f.sweep().expect(t, exitOK, "Removed 1 of 2", "1 entry cannot be restored").expectAbsent(t, "unstale undo")
 }
 
 func TestDeniedSweepClaimsNoRemoval(t *testing.T) {
