@@ -70,14 +70,15 @@ func waitForPods(f *facts) *stuck.Step {
 	// The restart is only for a Ready worker, because a machine that was cut off can have old mounts, and because on k3s, restarting a
 	// server's kubelet restarts its control plane. Unlike registerOrStop, this asks for no pause if the restart is impossible, because
 	// the machine may never return.
-	wait := "If a Ready worker Node was deleted by mistake, restart its kubelet now; if several were, pause any unstale agents first. Otherwise, wait a minute."
+	start := "If a Ready worker Node was deleted by mistake, restart its kubelet now; if several were, pause any unstale agents first. Otherwise, wait a minute."
 	if f.RenamedTo != "" { // its kubelet would not register this name again
-		wait = "Wait a minute."
+		start = "Wait a minute."
 	}
 	step := &stuck.Step{
-		Action:      stuck.Wait,
-		Instruction: wait + " Kubernetes deletes these pods by itself. If " + f.machine() + " is still on, stop them there, or they can run twice.",
-		Expect:      checkControllerManager,
+		Action: stuck.Wait,
+		Instruction: start + " Kubernetes deletes these pods by itself. If the Node stays deleted and " + f.machine() +
+			" is still on, stop them there, or they can run twice.",
+		Expect: checkControllerManager,
 	}
 	if len(f.attachments) > 0 {
 		step.Expect += " Their volumes stay attached for 6 minutes more. Run this command again once the pods are gone, to free the volumes sooner."
