@@ -23,7 +23,7 @@ const (
 type Advice struct {
 	Text     string   `json:"text"`
 	Commands []string `json:"commands,omitempty"`
-	// Item is set if Text says what to do about that kept item. Such advice has no commands.
+	// Item is set if Text says what to do about that kept item, so that the output can combine similar advice. Such advice has no commands.
 	Item *scan.Item `json:"-"`
 }
 

@@ -129,11 +129,13 @@ func (r *run) wouldHold(stale []*item) string {
 }
 
 // overLimit returns why the stale items need a review, or "". An excess counts however old the deletions seem, because the
-// agents that recorded them may have stopped since.
+// agents that recorded them may have stopped since. Without a cause, kind has no meaning.
 func (r *run) overLimit(stale []*item) (cause string, kind HoldKind) {
 	if len(stale) == 0 {
 		return "", ""
 	}
-	excess, kind := r.maxStaleExcess()
-	return cmp.Or(excess, r.wouldHold(stale)), cmp.Or(kind, EarlierHold)
+	if excess, kind := r.maxStaleExcess(); excess != "" {
+		return excess, kind
+	}
+	return r.wouldHold(stale), EarlierHold
 }

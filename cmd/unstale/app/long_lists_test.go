@@ -35,7 +35,7 @@ func TestLongPlan(t *testing.T) {
 	f.setReport(f.nodes[0], 0)
 	f.setDeletedNodes(time.Minute, "gone-a", "gone-b", "gone-c", "gone-d", "gone-e")
 
-	const warning = "Warning: widgets."
+	const warning = "Warning: widgets." // a complete list has 13: one for each backlog, and one for small
 	expectShort := func(r result, code int, secondCause string) result {
 		t.Helper()
 		return r.expect(t, code, "11 more like it in target nodes", "11 more like it in target boots", "small in namespace "+f.namespace+": "+secondCause).
@@ -54,12 +54,14 @@ func TestLongPlan(t *testing.T) {
 	framework.Equal(t, swept.Warnings, plan.Warnings)
 	f.run("plan", "-o", "yaml").expectCount(t, "maxStale:", 13)
 
+	// An earlier hold is a third kind of cause.
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, fmt.Sprintf(`{"status": {"deletedNodes": [
 		{"name": "gone-a", "deletionTime": %q, "nodeCount": 20}, {"name": "gone-b", "deletionTime": %[1]q, "nodeCount": 3}]}}`,
 		time.Now().Add(-time.Minute).UTC().Format(time.RFC3339)))
 	f.createPool(10, 0) // the replacements end the drop, but not the hold
 	expectShort(f.run("plan"), exitOK, "a deletion of Nodes within the last hour")
 
+	// Locks and short lists stay as they are.
 	for fields, want := range map[string]int{"lock: true": 13, "names: [backlog-0, backlog-1, backlog-2]": 3} {
 		f.configure("entries:\n" + f.widgetTarget(crd, "nodes", "paths: [{path: status.nodes}], "+fields))
 		f.run("plan").expectCount(t, warning, want).expectAbsent(t, "more like it")

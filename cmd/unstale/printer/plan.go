@@ -27,7 +27,7 @@ type Plan struct {
 	ListPodIPs string `json:"-"`
 	// OverLimit describes those of Warnings that the text may combine.
 	OverLimit []sweep.OverLimit `json:"-"`
-	// ShowAll includes live entries in the text, and combines no rows or warnings. Structured output always has them.
+	// ShowAll includes live entries in the text, and combines no rows or warnings. Structured output is always complete.
 	ShowAll bool   `json:"-"`
 	Hints   []Hint `json:"-"`
 }
@@ -97,9 +97,9 @@ func (p *Plan) writeCombinedWarnings(out *Buffer, wide bool) {
 			lines = append(lines, targetLine{text: warning})
 		}
 	}
-	seen := sets.New("")
+	seen := sets.New[string]()
 	for _, warning := range combineSimilar(lines, wide || p.ShowAll) {
-		if !seen.Has(warning) {
+		if warning != "" && !seen.Has(warning) {
 			seen.Insert(warning)
 			out.fill("Warning: ", warning, out.Width)
 		}

@@ -264,13 +264,13 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 		lines, groupOfLine = append(lines, lineOf(&item, location)), append(groupOfLine, g)
 	}
 
-	groups, locations := []group{inUse}, map[group][]string{inUse: {}}
+	groups, locations := []group{inUse}, map[group][]string{} // what is in use comes first
 	for i, location := range combineSimilar(lines, s.Wide) {
 		if location == "" {
 			continue
 		}
 		g := groupOfLine[i]
-		if locations[g] == nil {
+		if g != inUse && locations[g] == nil {
 			groups = append(groups, g)
 		}
 		locations[g] = append(locations[g], location)

@@ -152,7 +152,7 @@ var cliMutants = []mutant{
 	{"shortening hides no drop in the number of Nodes", cli, "TestLongPlan",
 		"status/sweep/hold.go", "kind = NodeDrop", "kind = StaleShare"},
 	{"shortening hides no earlier hold", cli, "TestLongPlan",
-		"status/sweep/hold.go", "cmp.Or(kind, EarlierHold)", "cmp.Or(kind, StaleShare)"},
+		"status/sweep/hold.go", "(stale), EarlierHold", "(stale), StaleShare"},
 	{"shortening hides no second heading", cli, "TestLongWhy",
 		"cmd/unstale/printer/why.go", "cause: headingOf(item) + ", "cause: "},
 	{"shortening hides no lock", cli, "TestLongWhy",

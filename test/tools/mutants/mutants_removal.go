@@ -226,7 +226,7 @@ var removalMutants = []mutant{
 	{"a hold outlasts a blocker", sweep, "TestHoldContinuesBelowMaxStale/blocked_for_a_while",
 		"status/sweep/grace_period.go", "it.class == v1alpha1.Blocked &&", "it.class == v1alpha1.Blocked && false &&"},
 	{"a plan does not rely on old deletion times", sweep, "TestSkipOverLimit",
-		"status/sweep/hold.go", "cmp.Or(excess, ", "cmp.Or(excess[:0], "},
+		"status/sweep/hold.go", `excess != ""`, "false"},
 	{"a hold covers deletions during an outage", simulation, "TestMassDeletionDuringOutage",
 		"status/liveness/deleted.go", " && previous.downSince.Before(watchedSince)", ""},
 	{"a list's deletions count before its additions", simulation, "TestHoldSurvivesMissedEvents/the_API_server_is_unreachable",
