@@ -141,7 +141,7 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 		reason = "a new target would also cover other entries with this name, such as those of finished objects or of another cluster"
 		if !l.isObject() {
 			alternative = " If you have checked that the names in every " + resource.Kind + " are this cluster's, and that no entry of a deleted node is needed, " +
-				`a target can remove those entries all at once. See "Add a target": ` + addTargetURL
+				`a target can remove the entries of all deleted nodes at once. See "Add a target": ` + addTargetURL
 		}
 	default:
 		return nil
