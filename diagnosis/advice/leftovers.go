@@ -168,7 +168,7 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 	const silence = " To leave the object as it is and silence the scan, annotate it with " + keepSetting + "."
 	var removable []scan.Guess
 	for _, guess := range result.PossiblyStale {
-		if guess.MayOwnStorage {
+		if guess.MayLoseData {
 			add(": " + guess.Manual.Instruction + silence)
 		} else {
 			removable = append(removable, guess)

@@ -209,8 +209,8 @@ type Guess struct {
 	Objects []Object `json:"-"`
 	// IsWholeObject is set only with Options.Node. It is true if removing the name means deleting those objects.
 	IsWholeObject bool `json:"-"`
-	// MayOwnStorage is true if that could delete a claim or a volume. Manual then says to keep the objects.
-	MayOwnStorage bool `json:"-"`
+	// MayLoseData is true if that could delete a claim or a volume. Manual then says to keep the objects.
+	MayLoseData bool `json:"-"`
 	// OtherNames is set only with Options.Node. It is the number of other names without a Node that the targets which init generates
 	// for the resource would cover.
 	OtherNames int `json:"otherNames,omitempty"`
