@@ -70,6 +70,9 @@ func question(node *scan.Node, name string, guesses []scan.Guess) string {
 		state, noun = state+", or "+deleted, "state"
 		consequence = " Also check that no claim belongs to " + deleted + ", because the whole object would be deleted, together with everything that it owns."
 	}
+	if deleted != "" { // discovery recognizes only some of these
+		consequence += " Keep any object that stands for a disk, other data or an address that you still need."
+	}
 
 	text := "Only you can tell: was " + name + " a node of this cluster, and does the product still need " + state + "? "
 	if name != node.Name {

@@ -15,7 +15,10 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-const addTargetURL = "https://github.com/unstale/unstale/blob/main/docs/concepts/targets.md#add-a-target"
+const (
+	addTargetURL     = "https://github.com/unstale/unstale/blob/main/docs/concepts/targets.md#add-a-target"
+	objectTargetsURL = "https://github.com/unstale/unstale/blob/main/docs/concepts/targets.md#objects"
+)
 
 // Location describes a field of a resource that holds node names.
 type Location struct {
@@ -32,6 +35,9 @@ type Location struct {
 	Ambiguous bool
 	// Machines is true if the objects appear to represent machines.
 	Machines bool
+	// NamesVolumes is true if the objects may stand for a storage driver's data, because some object of their kind contains the name
+	// of a volume. It is false for entries and for machines.
+	NamesVolumes bool
 	// StorageRisk is set if deleting the objects could delete a claim or a volume, and is a clause that says why. A scan of all
 	// nodes does not check this.
 	StorageRisk string
@@ -61,6 +67,12 @@ func (l *Location) isObject() bool { return l.NodeName != nil }
 // needsStorageCheck is false for what a preset only reports, because that has a manual step of its own.
 func (l *Location) needsStorageCheck() bool { return l.isObject() && l.ReportOnly == nil }
 
+// MayLoseData reports whether deleting the objects could delete storage that they own or stand for. It is false for what a preset
+// only reports, because that has a manual step of its own.
+func (l *Location) MayLoseData() bool {
+	return l.ReportOnly == nil && (l.StorageRisk != "" || l.NamesVolumes)
+}
+
 // InMetadata reports whether the entries are finalizers, or the keys of annotations or labels.
 func (l *Location) InMetadata() bool { return slices.Contains(patternPaths, l.Path) }
 
@@ -73,7 +85,7 @@ func (l *Location) Pattern() string {
 	return "^" + regexp.QuoteMeta(l.Prefix) + "(.+)" + regexp.QuoteMeta(l.Suffix) + "$"
 }
 
-// Unsupported returns why no target can cover the location in the resource, or "" if one can.
+// Unsupported returns why no target is generated for the location in the resource, or "" if one is.
 func (l *Location) Unsupported(resource kube.APIResource) string {
 	switch {
 	case l.ReportOnly != nil:
@@ -87,6 +99,8 @@ func (l *Location) Unsupported(resource kube.APIResource) string {
 		return l.StorageRisk
 	case l.Machines:
 		return "the objects appear to represent machines, and deleting one ends its machine"
+	case l.NamesVolumes:
+		return "objects of this kind name volumes, and a storage driver can erase data when its object is deleted"
 	case l.isObject():
 	case !resource.HasStatus:
 		return "the resource has no status subresource"
@@ -153,7 +167,7 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 	for _, object := range wanted {
 		objects = append(objects, object.String())
 		switch {
-		case l.ReportOnly != nil || l.StorageRisk != "" || l.Machines || held:
+		case l.ReportOnly != nil || l.MayLoseData() || l.Machines || held:
 		case l.isObject():
 			step.Commands = append(step.Commands, object.Kubectl("delete"))
 		case resource.HasStatus && !l.InMetadata():
@@ -174,8 +188,19 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 		step.Instruction = "Do not delete " + list + ", because " + reason + ". Kubernetes deletes an object together with everything that it owns, " +
 			"and nothing restores the data of a volume. If the node " + name + " is gone for good, move or retire the object as its product documents."
 		return step
+	case l.NamesVolumes:
+		step.Instruction = "Do not delete " + list + " yet, because " + reason + ". That data can be in use on another node. " +
+			"Only if the object belongs to a former node of this cluster, and nobody needs it or its data, remove it as its product documents."
+		if isDeployed {
+			step.Instruction += " A chart or a repository deploys it, and would create it again."
+		} else if !held && !l.wanted.spared { // a sweep would delete these objects, and none that must stay
+			step.Instruction += " If this kind never stands for data, you can write a target for it (" + objectTargetsURL + ")."
+		}
+		return step
 	case l.Machines:
-		step.Instruction = "Check the machine of " + list + " at its provider. Delete the object only if that machine is gone or unwanted."
+		step.Instruction = "Check the machine of " + list + " at its provider. Delete the object only if that machine is gone or unwanted, and nobody needs its data. " +
+			"unstale does not delete it, because " + reason + "."
+		return step
 	case isDeployed:
 		step.Instruction = "Remove " + list + " from the chart or the repository that deploys it."
 	case held:

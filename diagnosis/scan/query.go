@@ -127,6 +127,7 @@ func (p *placeTally) yieldsTo(other *placeTally) bool {
 
 func (t *tally) newLocation(p *placeTally, q query) Location {
 	l := Location{Namespace: p.namespace, Path: p.path, NodeField: p.field, NodeName: p.nodeNameSource(), Machines: t.areMachines(p)}
+	l.NamesVolumes = t.namesVolumes && l.isObject() && !l.Machines
 	l.Ambiguous = t.hasSibling(p, func(other *placeTally) bool {
 		return other.existing > 0 || (other.vouched && !hasOtherNames(t, other, q))
 	})

@@ -209,7 +209,8 @@ type Guess struct {
 	Objects []Object `json:"-"`
 	// IsWholeObject is set only with Options.Node. It is true if removing the name means deleting those objects.
 	IsWholeObject bool `json:"-"`
-	// MayLoseData is true if that could delete a claim or a volume. Manual then says to keep the objects.
+	// MayLoseData is true if that could delete a claim, a volume or a storage driver's data. Manual then warns against it, and
+	// states its own conditions.
 	MayLoseData bool `json:"-"`
 	// OtherNames is set only with Options.Node. It is the number of other names without a Node that the targets which init generates
 	// for the resource would cover.
@@ -220,7 +221,7 @@ type Guess struct {
 
 // ManualStep says how to remove a name from a discovered location by hand.
 type ManualStep struct {
-	// Instruction names the objects and the field, and says why no target can cover them.
+	// Instruction names the objects and the field, and says why no target is generated for them.
 	Instruction string `json:"instruction"`
 	// Commands has the arguments of a kubectl command for each of the first objects. It is empty if none is safe.
 	Commands [][]string `json:"-"`

@@ -2,6 +2,7 @@ package scan
 
 import (
 	"encoding/json"
+	"regexp"
 	"slices"
 
 	"k8s.io/apimachinery/pkg/types"
@@ -89,6 +90,7 @@ type tally struct {
 	patternEntries map[string]records // by path
 	localClusters  sets.Set[string]   // those in which a registered Node exists
 	machines       bool               // an object has a providerID
+	namesVolumes   bool               // an object contains a volumeName
 	deletions      []HungDeletion     // of any age
 	bytes, size    int                // for maxBytes and maxRecords
 	incomplete     bool               // an object or a value was beyond a limit
@@ -105,8 +107,15 @@ func newTally(nodes *nodeNames, resource kube.APIResource, evaluations evaluatio
 	return t
 }
 
+// volumeName matches the default name of a dynamically provisioned volume, which ends with the UID of its claim. Unlike a list of
+// PersistentVolumes, it needs no permission, and also finds retained data whose volume is gone.
+var volumeName = regexp.MustCompile(`pvc-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
+
 // add records one object. It returns kube.ErrStop once a limit is reached.
 func (t *tally) add(raw *json.RawMessage) error {
+	if t.resource.IsCustom() && !t.namesVolumes { // this precedes the limits, because the why command reads beyond them
+		t.namesVolumes = volumeName.Match(*raw)
+	}
 	if !t.onlyLabels {
 		t.bytes += len(*raw)
 	}

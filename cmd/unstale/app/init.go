@@ -26,6 +26,10 @@ providerID, such as Karpenter's NodeClaims, get no target, because deleting one
 terminates its machine. There is also no target for a kind that is found to own
 claims or volumes, or for what a preset only reports.
 
+If any object of a custom resource contains "pvc-" and a UUID, the usual name of
+a volume, no generated target deletes objects of that kind, because a storage
+driver can erase data when its object is deleted.
+
 For configmaps, only labels are searched. Each target is limited to one label in
 one namespace, because all products share that resource.
 

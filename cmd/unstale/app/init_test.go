@@ -249,7 +249,7 @@ func TestDiscoveryOfFinalizers(t *testing.T) {
 
 	// init leaves out a pattern that is too loose, so the finalizers of this Widget survive the sweep.
 	f.applyWidgetWithMetadata(crd, "loose", fmt.Sprintf("finalizers: [%s-x, %s-x, gone-1-x]", f.nodes[0], f.nodes[1]), "")
-	f.enforceInit(crd).expect(t, exitOK, "No target can cover it", `pattern: '^rules\.example\.com/finalizer-(.+)$'`)
+	f.enforceInit(crd).expect(t, exitOK, "No target was generated for it", `pattern: '^rules\.example\.com/finalizer-(.+)$'`)
 	f.sweep("--trusted").expect(t, exitOK)
 
 	want := slices.DeleteFunc(finalizers, func(s string) bool { return strings.Contains(s, "gone-1") })

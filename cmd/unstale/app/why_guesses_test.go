@@ -1,8 +1,10 @@
 package app
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -136,6 +138,91 @@ func TestNoDeletionOfStorageOwners(t *testing.T) {
 	for _, resource := range []string{"namespaces", "statefulsets"} {
 		framework.Equal(t, generate(resource).expect(t, exitUsage, "no targets").stdout, "")
 	}
+}
+
+const volumeName = "pvc-0b7e4f1c-51c2-4d07-9a3e-6b80f4e7d210"
+
+// TestNoDeletionOfKindThatNamesVolumes has no PersistentVolume, because a driver can retain data whose volume is gone.
+func TestNoDeletionOfKindThatNamesVolumes(t *testing.T) {
+	const target, chart = "write a target", "would create it again"
+	for name, tc := range map[string]struct {
+		object, metadata, spec string // of the lost node's object
+		other                  string // the fields of a second object
+		alternative            string
+	}{
+		"name":           {object: volumeName + "-r-1", alternative: target},
+		"label":          {metadata: "labels: {volume: " + volumeName + "}", alternative: target},
+		"spec":           {spec: "disks: [{path: /dev/tank/" + volumeName + "}]", alternative: target},
+		"finalizer":      {metadata: "finalizers: [example.com/" + volumeName + "]"},
+		"another object": {other: "spec: {volume: " + volumeName + "}", alternative: target},
+		"deployed":       {object: volumeName, metadata: "labels: {app.kubernetes.io/managed-by: Helm}", alternative: chart},
+		"with history":   {object: volumeName, other: "spec: {nodeName: lost-1}\nstatus: {phase: Completed}"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			f.configure("")
+			crd := f.installOwnWidgets()
+			f.applyWidget(crd, "live", "spec: {nodeName: "+f.nodes[0]+"}")
+			f.applyWidget(crd, "other", tc.other)
+			f.applyWidgetWithMetadata(crd, cmp.Or(tc.object, "replica"), tc.metadata, "spec: {nodeName: lost-1, "+tc.spec+"}")
+
+			why := f.run("why", "lost-1", "-n", f.namespace).expect(t, exitOK, "Next step: Do not delete Widget", "node of this cluster", "its data")
+			why.expectAbsent(t, "unstale init", "kubectl", "by hand", "Remove Widget")
+			framework.Equal(t, regexp.MustCompile(target+"|"+chart).FindString(why.stdout), tc.alternative)
+			runCLI(t, "init", crd.Name(), "--kubeconfig", f.kubeconfig).expect(t, exitOK, "name volumes").
+				expectAbsent(t, "objects:", "by hand", "No target can")
+		})
+	}
+}
+
+// TestVolumeNamesDisplaceNoOtherStep has a lost node for each step that must remain.
+func TestVolumeNamesDisplaceNoOtherStep(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t)) // other tests would scan the volumes
+	why := func(args ...string) result {
+		f.configure("")
+		return f.run(append([]string{"why"}, args...)...)
+	}
+	install := func(lost, fields string) apiserver.CRD {
+		crd := f.installOwnWidgets()
+		f.applyWidget(crd, "live", strings.ReplaceAll(fields, "NODE", f.nodes[0]))
+		f.applyWidget(crd, "lost", strings.ReplaceAll(fields, "NODE", lost))
+		return crd
+	}
+	const keepData = "stands for a disk, other data"
+
+	// Ordinary objects can contain a UUID, or the name of a static volume.
+	for _, name := range []string{"data", "lost-1", f.nodes[0], volumeName} {
+		f.applyLabeled("v1", "PersistentVolume", name, "", "spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1}, hostPath: {path: /d}}")
+	}
+	ordinary := install("lost-1", "spec: {nodeName: NODE, network: data, probe: pvc-usage, id: "+strings.Replace(volumeName, "pvc", "gpu", 1)+"}")
+	why("lost-1").expect(t, exitOK, "unstale init "+ordinary.Name(), keepData)
+	f.enforceInit(ordinary).expect(t, exitOK, keepData)
+	f.sweep("--node=lost-1").expect(t, exitOK)
+	framework.Equal(t, f.widgetNames(ordinary), "live")
+
+	entries := install("lost-2", "status: {volume: "+volumeName+", nodes: [NODE, "+f.nodes[1]+"]}")
+	why("lost-2").expect(t, exitOK, "unstale init "+entries.Name()).expectAbsent(t, keepData)
+
+	install("lost-3", "spec: {providerID: a, disk: "+volumeName+"}\nstatus: {nodeName: NODE}")
+	why("lost-3").expect(t, exitOK, "Only you can tell", "at its provider", "nobody needs its data").expectAbsent(t, "name volumes")
+
+	// The scan still reports such a kind, and a written target removes its objects.
+	volumes := install("lost-4", "spec: {nodeName: NODE, volume: "+volumeName+"}")
+	f.run("-o", "wide").expect(t, exitOK, "lost-4")
+	f.configure("objects:\n" + f.widgetTarget(volumes, "mounts", "nodeName: {field: spec.nodeName}"))
+	f.run("why", "lost-4").expect(t, exitOK, "unstale sweep").expectAbsent(t, "name volumes")
+	f.sweep().expect(t, exitOK)
+	framework.Equal(t, f.widgetNames(volumes), "live")
+
+	f.applyWidgetWithMetadata(volumes, volumeName, "finalizers: [example.com/erase]", "spec: {nodeName: lost-5}")
+	f.startDeletion(volumes.GVR(), volumeName)
+	why("lost-5", "--server="+f.proxy.BackdateDeletions(t, volumes.Name())).expect(t, exitOK, "kubectl patch").expectAbsent(t, "name volumes")
+
+	for _, node := range []string{f.nodes[0], "lost-6"} {
+		f.server.Apply(t, f.namespace, "{apiVersion: v1, kind: ConfigMap, metadata: {name: "+node+", labels: {node: "+node+", volume: "+volumeName+"}}}")
+		t.Cleanup(func() { f.server.Delete(t, corev1.SchemeGroupVersion.WithResource("configmaps"), f.namespace, node) })
+	}
+	why("lost-6").expect(t, exitOK, "unstale init configmaps")
 }
 
 // TestNoTargetForWhatAPresetOnlyReports covers why and init, with and without the preset in the configuration.

@@ -15,6 +15,8 @@ import (
 
 const deletionWarning = `# A target of objects deletes each object together with everything that it owns,
 # including claims and volumes. Neither a sweep nor an agent checks for those.
+# Keep any object that stands for a disk, other data or an address that you
+# still need.
 `
 
 // GeneratedConfig returns a configuration file for the locations in a resource. Each location gets its own target, so that the
@@ -42,13 +44,13 @@ func GeneratedConfig(resource kube.APIResource, locations []scan.Location, lists
 		switch {
 		case reason != "":
 			writeLocationComment(&skipped, &location)
-			skipped.Printf("# No target can cover it: %s.\n", reason)
+			skipped.Printf("# No target was generated for it: %s.\n", reason)
 			switch {
 			case location.ReportOnly != nil:
 				skipped.Printf("# Its manual step is: %s\n", scan.FillManualStep(location.ReportOnly.ManualStep, "NODE", "NAME"))
 			case location.StorageCheckFailed:
 				skipped.Printf("# Run this command again once that error is resolved.\n")
-			case len(location.PossiblyStale) > 0 && !location.Machines && location.StorageRisk == "":
+			case len(location.PossiblyStale) > 0 && !location.Machines && !location.MayLoseData():
 				skipped.Printf("# If the product no longer needs a name, remove it by hand: %s.\n", location.Describe(resource))
 			}
 			skipped.Printf("#\n")

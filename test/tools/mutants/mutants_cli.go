@@ -165,6 +165,8 @@ var cliMutants = []mutant{
 		"diagnosis/scan/owners.go", "g.ownerErrs[object] = err", ""},
 	{"no deletion is offered for an indirect owner of storage", cli, "TestNoDeletionOfStorageOwners",
 		"diagnosis/scan/owners.go", "queue = append(queue, owner)", ""},
+	{"no deletion is offered for a kind that names volumes", cli, "TestNoDeletionOfKindThatNamesVolumes",
+		"diagnosis/scan/tally.go", "volumeName.Match(*raw)", "false"},
 	{"no hint releases the lock of a server", cli, "TestOnlyItsOwnSweepReleasesTheLockOfAServer",
 		"diagnosis/advice/hints.go", "withNodeFlag = true", "withNodeFlag = false"},
 	{"no step stops a server before etcd was asked", steps, "TestEveryRuleSparesTheControlPlane",
