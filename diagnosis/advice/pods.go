@@ -95,7 +95,8 @@ func changeSelector(f *facts) *stuck.Step {
 	p := &f.SelectedBy[0]
 	change := "delete the pod, and create it again with another node selector or affinity."
 	if !p.Controller.Empty() {
-		change = "change the node selector or affinity in the pod template of " + workload(p) + ", or delete that workload. " +
+		change = "change the node selector or affinity in the pod template of " + workload(p) + ". " +
+			"If you delete that workload instead, its claims can be deleted with it. " +
 			"If " + p.String() + " stays Pending after the change, delete that pod, because some controllers, such as a StatefulSet, do not replace it. " +
 			"If an operator manages the workload, replace that member as the operator documents."
 	}

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/stuck"
@@ -34,5 +36,14 @@ func TestStepAfterMistakenDeletion(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			framework.Equal(t, strings.Join(actions.FindAllString(strings.ToLower(tc.text), -1), " "), tc.want)
 		})
+	}
+}
+
+// TestSelectorStepWarnsAboutClaims covers a StatefulSet, which owns its claims if it has whenDeleted: Delete.
+func TestSelectorStepWarnsAboutClaims(t *testing.T) {
+	pod := stuck.Pod{Name: "db-0", Controller: schema.GroupKind{Group: "apps", Kind: "StatefulSet"}}
+	step := NextStep(&stuck.Node{Name: "w", State: stuck.Deleted, SelectedBy: []stuck.Pod{pod}}, nil, Cluster{Complete: true})
+	if !regexp.MustCompile(`delete that workload[^.]* claims`).MatchString(step.Instruction) {
+		t.Errorf("the step does not say what deleting the workload risks: %s", step.Instruction)
 	}
 }
