@@ -78,7 +78,8 @@ func waitForPods(f *facts) *stuck.Step {
 		Action: stuck.Wait,
 		Instruction: start + " Kubernetes deletes these pods by itself. If the Node stays deleted and " + f.machine() +
 			" is still on, stop them there, or they can run twice.",
-		Expect: checkControllerManager,
+		// A managed cluster may not show the controller manager's log, but the error of a dry run names the webhook.
+		Expect: checkControllerManager + " Also try to delete these pods with --dry-run=server, in case an admission webhook or policy refuses that.",
 	}
 	if len(f.attachments) > 0 {
 		step.Expect += " Their volumes stay attached for 6 minutes more. Run this command again once the pods are gone, to free the volumes sooner."

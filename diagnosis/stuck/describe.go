@@ -150,8 +150,9 @@ func (c *cluster) canStay(p *pod, n *Node) bool {
 // blockedBy returns what cannot make progress until a stuck pod is gone.
 func (c *cluster) blockedBy(p *pod, n *Node) (blocks []Blocked) {
 	switch {
-	// A StatefulSet replaces a pod only after the pod is gone, but deletes a finished one by itself.
-	case p.statefulSet != "" && (p.terminating() || !p.finished()):
+	// A StatefulSet replaces a pod only after the pod is gone, but deletes a finished one by itself. On a deleted Node,
+	// Kubernetes marks each pod as Failed just before it deletes the pod, so one that is still there suggests a refused deletion.
+	case p.statefulSet != "" && (p.terminating() || !p.finished() || n.State == Deleted):
 		blocks = append(blocks, Blocked{Kind: "StatefulSet", Namespace: p.namespace, Name: p.statefulSet})
 	case p.isWorkload() && (p.mayDelayReplacement() || c.holdsVolume(p, n)):
 		blocks = append(blocks, p.asBlocked())

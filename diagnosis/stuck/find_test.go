@@ -261,6 +261,23 @@ func TestDrainedNodeIsNotListed(t *testing.T) {
 		"AttachedToDeletedNode disk[]")
 }
 
+// TestFailedPodBlocksItsStatefulSet covers the pods that Kubernetes has marked as Failed, but was not allowed to delete.
+func TestFailedPodBlocksItsStatefulSet(t *testing.T) {
+	f := newFixture(t)
+	failed := "phase: Failed, startTime: " + f.Ago(time.Hour)
+	f.Node("live", "", "True", time.Hour)
+	f.Node("dead", "", "Unknown", time.Hour)
+	f.Pod("db-0", "gone", ownedBy("StatefulSet", "db"), "", failed)
+
+	f.Pod("db-1", "live", ownedBy("StatefulSet", "db"), "", failed)
+	f.Pod("db-2", "dead", ownedBy("StatefulSet", "db"), "", failed)
+	f.Pod("web", "gone", ownedBy("ReplicaSet", "web"), "", failed)
+	f.Pod("typo-0", "no-such-node", ownedBy("StatefulSet", "typo"), "", "phase: Failed")
+	result := f.find(f.Proxy.Config(), "", "")
+	f.expect(result, "dead Unknown", "gone Deleted, db-0; StatefulSet db")
+	framework.Equal(t, len(result.Absent["no-such-node"].Blocks), 0)
+}
+
 func TestOutageIsReportedAtOnce(t *testing.T) {
 	f := newFixture(t)
 	for _, name := range []string{"a", "b", "c"} {
