@@ -1,9 +1,11 @@
 package sweep
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"slices"
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/internal/sleep"
@@ -18,7 +20,8 @@ type Plan struct {
 	Reports []status.TargetReport
 	// Tally counts the removals. Targets in Report mode contribute none.
 	Tally status.Tally
-	// OverLimit describes each resource or set of objects that exceeds maxStale, or whose removals agents hold.
+	// OverLimit describes each resource or set of objects that exceeds maxStale, or whose removals agents hold. Those of one
+	// target are sorted by their share of stale items, highest first.
 	OverLimit []OverLimit
 	// SkipOverLimit leaves those out, for a plan that nobody is going to review. Set it before Add.
 	SkipOverLimit bool
@@ -35,6 +38,8 @@ type OverLimit struct {
 	Kind   HoldKind
 	// Message names the resource and the cause. It can be the same for several targets.
 	Message string
+
+	staleShare float64 // from 0 to 1
 }
 
 type plannedTarget struct {
@@ -71,7 +76,8 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 		cause, kind := r.overLimit(stale)
 		if cause != "" {
 			message := fmt.Sprintf("%s: %s", r.ref(), cause)
-			overLimit = append(overLimit, OverLimit{Target: target.Name, IsLock: target.Lock, Kind: kind, Message: message})
+			share := float64(r.snapshot.stale) / float64(r.snapshot.stale+r.snapshot.live)
+			overLimit = append(overLimit, OverLimit{Target: target.Name, IsLock: target.Lock, Kind: kind, Message: message, staleShare: share})
 		}
 		for _, it := range stale {
 			if cause != "" && p.SkipOverLimit {
@@ -94,6 +100,7 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 		p.Reports = append(p.Reports, retryUnavailable(ctx, attempt))
 	}
 	p.Tally.Add(size, target.Objects != nil)
+	slices.SortStableFunc(overLimit, func(a, b OverLimit) int { return cmp.Compare(b.staleShare, a.staleShare) })
 	p.OverLimit = append(p.OverLimit, overLimit...)
 	p.targets = append(p.targets, plannedTarget{Target: r.target, items: approved})
 	return nil

@@ -69,6 +69,25 @@ func TestLongPlan(t *testing.T) {
 	f.expectNoWrites()
 }
 
+// TestCombinedWarningShowsHighestShare has two targets that share their mild warnings, but not their worst. The mild ones have
+// more stale names, and come first by name.
+func TestCombinedWarningShowsHighestShare(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installOwnWidgets()
+	const stale = "gone-a, gone-b, gone-c, gone-d, gone-e"
+	for i := range 3 {
+		f.applyWidget(crd, fmt.Sprint("backlog-", i), fmt.Sprintf("status: {nodes: [%s], boots: [%[1]s]}", stale+", gone-f, "+f.nodes[0]))
+	}
+	f.applyWidget(crd, "remote-1", "status: {nodes: ["+stale+"]}")
+	f.applyWidget(crd, "remote-2", "status: {nodes: ["+stale+"], boots: ["+stale+", gone-f]}")
+	f.configure("entries:\n" + f.widgetTarget(crd, "nodes", "paths: [{path: status.nodes}]") + f.widgetTarget(crd, "boots", "paths: [{path: status.boots}]"))
+
+	for _, args := range [][]string{{"plan"}, {"sweep", "--dry-run"}} {
+		f.run(args...).expect(t, exitOK, "remote-1 in namespace "+f.namespace+": 5 of 5", "remote-2 in namespace "+f.namespace+": 6 of 6").
+			expectCount(t, "more like it", 2).expectAbsent(t, "6 of 7")
+	}
+}
+
 // TestLongWhy has a second target, a second heading and four locks behind twelve resources, whose deletions also fill the list of
 // what the node blocks.
 func TestLongWhy(t *testing.T) {

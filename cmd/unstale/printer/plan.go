@@ -85,15 +85,15 @@ func (p *Plan) writeFooter(out *Buffer, wide bool) {
 
 // writeCombinedWarnings combines the similar warnings of OverLimit, so that they cannot push the plan off the screen.
 func (p *Plan) writeCombinedWarnings(out *Buffer, wide bool) {
-	overLimit := map[string][]targetLine{} // by warning, which several targets can share
-	for _, o := range p.OverLimit {
-		overLimit[o.Message] = append(overLimit[o.Message], targetLine{text: o.Message, target: o.Target, cause: string(o.Kind), isLock: o.IsLock})
-	}
+	// Only OverLimit has each target's worst warning first, because Warnings omits those that an earlier target has too.
 	var lines []targetLine
+	overLimit := sets.New[string]()
+	for _, o := range p.OverLimit {
+		overLimit.Insert(o.Message)
+		lines = append(lines, targetLine{text: o.Message, target: o.Target, cause: string(o.Kind), isLock: o.IsLock})
+	}
 	for _, warning := range p.Warnings {
-		if ofTargets, ok := overLimit[warning]; ok {
-			lines = append(lines, ofTargets...)
-		} else {
+		if !overLimit.Has(warning) {
 			lines = append(lines, targetLine{text: warning})
 		}
 	}
