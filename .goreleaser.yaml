@@ -40,8 +40,8 @@ krews:
   description: |
     Deleted Kubernetes nodes leave state behind: entries in the status of shared
     resources, and objects named after them. This plugin finds that state,
-    explains why it is stale, and removes it after you confirm. Removals can be
-    undone.
+    explains why it is stale, and removes it after you confirm. It saves an undo
+    file, but some removals cannot be undone.
   skip_upload: true # maintainers submit the manifest to krew-index manually
 release:
   github: {owner: "{{ dir .Env.REPOSITORY }}", name: "{{ base .Env.REPOSITORY }}"}

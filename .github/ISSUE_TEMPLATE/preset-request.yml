@@ -1,7 +1,12 @@
 name: Preset request
-description: Request a preset for stale state that unstale does not cover yet.
+description: New presets are declined for now, but you can suggest one for later.
 labels: [preset]
 body:
+- type: markdown
+  attributes:
+    value: >-
+      New presets are [declined for now](https://github.com/unstale/unstale/blob/main/CONTRIBUTING.md#scope). To clean up without
+      one, [add a target](https://github.com/unstale/unstale/blob/main/docs/concepts/targets.md#add-a-target).
 - type: input
   id: product
   attributes: {label: "Product and version that write the state"}
