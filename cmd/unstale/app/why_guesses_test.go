@@ -169,7 +169,7 @@ func TestNoDeletionOfKindThatNamesVolumes(t *testing.T) {
 			why := f.run("why", "lost-1", "-n", f.namespace).expect(t, exitOK, "Next step: Do not delete Widget", "node of this cluster", "its data")
 			why.expectAbsent(t, "unstale init", "kubectl", "by hand", "Remove Widget")
 			framework.Equal(t, regexp.MustCompile(target+"|"+chart).FindString(why.stdout), tc.alternative)
-			runCLI(t, "init", crd.Name(), "--kubeconfig", f.kubeconfig).expect(t, exitOK, "name volumes").
+			runCLI(t, "init", crd.Name(), "--kubeconfig", f.kubeconfig).expect(t, exitOK, "name volumes", target).
 				expectAbsent(t, "objects:", "by hand", "No target can")
 		})
 	}

@@ -50,7 +50,10 @@ func GeneratedConfig(resource kube.APIResource, locations []scan.Location, lists
 				skipped.Printf("# Its manual step is: %s\n", scan.FillManualStep(location.ReportOnly.ManualStep, "NODE", "NAME"))
 			case location.StorageCheckFailed:
 				skipped.Printf("# Run this command again once that error is resolved.\n")
-			case len(location.PossiblyStale) > 0 && !location.Machines && !location.MayLoseData():
+			case location.StorageRisk != "" || location.Machines:
+			case location.NamesVolumes:
+				skipped.Printf("# If this kind never stands for data, you can write a target for it.\n")
+			case len(location.PossiblyStale) > 0:
 				skipped.Printf("# If the product no longer needs a name, remove it by hand: %s.\n", location.Describe(resource))
 			}
 			skipped.Printf("#\n")
