@@ -1,5 +1,5 @@
 name: Preset request
-description: New presets are declined for now, but you can suggest one for later.
+description: Suggest a preset for later.
 labels: [preset]
 body:
 - type: markdown

@@ -70,7 +70,7 @@ func question(node *scan.Node, name string, guesses []scan.Guess) string {
 		state, noun = state+", or "+deleted, "state"
 		consequence = " Also check that no claim belongs to " + deleted + ", because the whole object would be deleted, together with everything that it owns."
 	}
-	if deleted != "" { // discovery recognizes only some of these
+	if deleted != "" { // discovery misses some objects that stand for data
 		consequence += " Keep any object that stands for a disk, other data or an address that you still need."
 	}
 

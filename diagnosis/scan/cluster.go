@@ -415,7 +415,7 @@ func (s *search) addGuessesOfNode(resource kube.APIResource, locations []Locatio
 				Entries:       entries,
 				Objects:       location.wantedObjects(resource),
 				IsWholeObject: location.isObject(),
-				MayLoseData:   location.MayLoseData(),
+				MayLoseData:   location.mayLoseData(),
 				OtherNames:    len(others),
 				Manual:        location.manualStep(resource, s.Node, spared),
 			})

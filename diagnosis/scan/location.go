@@ -67,9 +67,9 @@ func (l *Location) isObject() bool { return l.NodeName != nil }
 // needsStorageCheck is false for what a preset only reports, because that has a manual step of its own.
 func (l *Location) needsStorageCheck() bool { return l.isObject() && l.ReportOnly == nil }
 
-// MayLoseData reports whether deleting the objects could delete storage that they own or stand for. It is false for what a preset
+// mayLoseData reports whether deleting the objects could delete storage that they own or stand for. It is false for what a preset
 // only reports, because that has a manual step of its own.
-func (l *Location) MayLoseData() bool {
+func (l *Location) mayLoseData() bool {
 	return l.ReportOnly == nil && (l.StorageRisk != "" || l.NamesVolumes)
 }
 
@@ -167,7 +167,7 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 	for _, object := range wanted {
 		objects = append(objects, object.String())
 		switch {
-		case l.ReportOnly != nil || l.MayLoseData() || l.Machines || held:
+		case l.ReportOnly != nil || l.mayLoseData() || l.Machines || held:
 		case l.isObject():
 			step.Commands = append(step.Commands, object.Kubectl("delete"))
 		case resource.HasStatus && !l.InMetadata():
@@ -192,8 +192,8 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 		step.Instruction = "Do not delete " + list + " yet, because " + reason + ". That data can be in use on another node. " +
 			"Only if the object belongs to a former node of this cluster, and nobody needs it or its data, remove it as its product documents."
 		if isDeployed {
-			step.Instruction += " A chart or a repository deploys it, and would create it again."
-		} else if !held && !l.wanted.spared { // a sweep would delete these objects, and none that must stay
+			step.Instruction += " A chart or a repository deploys the object, and would create it again."
+		} else if !held && !l.wanted.spared { // a target for this location would delete these objects, and none that must stay
 			step.Instruction += " If this kind never stands for data, you can write a target for it (" + objectTargetsURL + ")."
 		}
 		return step

@@ -85,7 +85,7 @@ func (p *Plan) writeFooter(out *Buffer, wide bool) {
 
 // writeCombinedWarnings combines the similar warnings of OverLimit, so that they cannot push the plan off the screen.
 func (p *Plan) writeCombinedWarnings(out *Buffer, wide bool) {
-	// Only OverLimit has each target's worst warning first, because Warnings omits those that an earlier target has too.
+	// Use the order of OverLimit, which has each target's worst warning first. Warnings loses that order if targets share a warning.
 	var lines []targetLine
 	overLimit := sets.New[string]()
 	for _, o := range p.OverLimit {
