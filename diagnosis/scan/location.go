@@ -67,10 +67,9 @@ func (l *Location) isObject() bool { return l.NodeName != nil }
 // needsStorageCheck is false for what a preset only reports, because that has a manual step of its own.
 func (l *Location) needsStorageCheck() bool { return l.isObject() && l.ReportOnly == nil }
 
-// mayLoseData reports whether deleting the objects could delete storage that they own or stand for. It is false for what a preset
-// only reports, because that has a manual step of its own.
+// mayLoseData reports whether deleting the objects could delete storage that they own or stand for.
 func (l *Location) mayLoseData() bool {
-	return l.ReportOnly == nil && (l.StorageRisk != "" || l.NamesVolumes)
+	return l.needsStorageCheck() && (l.StorageRisk != "" || l.NamesVolumes)
 }
 
 // InMetadata reports whether the entries are finalizers, or the keys of annotations or labels.
