@@ -87,12 +87,18 @@ type cluster struct {
 	programs chan struct{} // limits how many of the operator's commands run at once
 }
 
+// startServer starts an API server, and makes it the default of the commands that the test runs.
+func startServer(t *testing.T, flags ...string) *apiserver.Server {
+	server := apiserver.Start(t, flags...)
+	t.Setenv("KUBECONFIG", server.Kubeconfig)
+	t.Setenv("KUBECACHEDIR", t.TempDir())
+	return server
+}
+
 // startCluster turns off what Kubernetes does after minutes, so that the speed of the machine does not decide whether it
 // happens: marking a silent Node, evicting its pods, and detaching a volume that is still in use.
 func startCluster(t *testing.T) *cluster {
-	c := &cluster{Server: apiserver.Start(t, "--default-unreachable-toleration-seconds=86400"), off: sets.New[string](), programs: make(chan struct{}, 12)}
-	t.Setenv("KUBECONFIG", c.Kubeconfig)
-	t.Setenv("KUBECACHEDIR", t.TempDir())
+	c := &cluster{Server: startServer(t, "--default-unreachable-toleration-seconds=86400"), off: sets.New[string](), programs: make(chan struct{}, 12)}
 	c.Install(t, deploy.SweepReportCRD+deploy.RemovalCRD)
 	c.Apply(t, "", deploy.SweepReport)
 	c.Install(t, operated.YAML())

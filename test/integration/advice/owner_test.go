@@ -72,9 +72,7 @@ func TestNodeFeatureFollowsItsPod(t *testing.T) {
 // TestFollowingWhyLosesNoClaim runs every command that why prints for two objects of a lost node. One owns a claim. The other
 // owns a ConfigMap, whose deletion shows that the commands and the garbage collector work.
 func TestFollowingWhyLosesNoClaim(t *testing.T) {
-	c := &cluster{Server: apiserver.Start(t)}
-	t.Setenv("KUBECONFIG", c.Kubeconfig)
-	t.Setenv("KUBECACHEDIR", t.TempDir())
+	c := &cluster{Server: startServer(t)}
 	c.CreateNodes(t, "worker-1")
 	namespace := c.Namespace(t)
 	shards, caches := apiserver.CRD{Group: "shards.example.com"}, apiserver.CRD{Group: "caches.example.com"}

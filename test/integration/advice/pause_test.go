@@ -12,14 +12,11 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/deploy"
-	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // TestPauseCommand pastes the command with which status offers to pause node recovery.
 func TestPauseCommand(t *testing.T) {
-	server := apiserver.Start(t)
-	t.Setenv("KUBECONFIG", server.Kubeconfig)
-	t.Setenv("KUBECACHEDIR", t.TempDir())
+	server := startServer(t)
 	server.Install(t, deploy.SweepReportCRD+deploy.RemovalCRD)
 	server.Apply(t, "", deploy.SweepReport)
 	server.PatchStatus(t, reports, "", v1alpha1.DefaultReportName, fmt.Sprintf(`{"status": {"lastHeartbeatTime": %[1]q,

@@ -9,15 +9,11 @@ import (
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
-
-	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // TestRefusedDeletionLeadsToWebhook has a webhook whose server is gone, so that Kubernetes cannot delete the pod of a deleted Node.
 func TestRefusedDeletionLeadsToWebhook(t *testing.T) {
-	c := &cluster{Server: apiserver.Start(t)}
-	t.Setenv("KUBECONFIG", c.Kubeconfig)
-	t.Setenv("KUBECACHEDIR", t.TempDir())
+	c := &cluster{Server: startServer(t)}
 	c.CreateNodes(t, "worker-1")
 	namespace := c.Namespace(t)
 	c.Apply(t, namespace, `{apiVersion: v1, kind: Pod,
