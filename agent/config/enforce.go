@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -84,4 +85,44 @@ func validateEnforce(cfg *Config) field.ErrorList {
 		detail = "can only report, because of reportOnly: true; remove it from this list"
 	}
 	return field.ErrorList{field.Invalid(field.NewPath("enforce").Index(i), name, detail)}
+}
+
+// MayEnforceLocks reports whether enforce may cover a target with lock: true. It may not if node recovery deletes Nodes with a
+// label as its only proof. A node that an update has broken protects the others by keeping its lock, and the agents would
+// themselves cause the deletion for which they release that lock. A pause makes no difference, so that resuming cannot fail.
+func (c *Config) MayEnforceLocks() bool {
+	recovery := c.NodeRecovery
+	prunesByLabel := recovery != nil && recovery.Confirm == ConfirmLabel && recovery.Prune.After != nil
+	return !prunesByLabel || !slices.Contains(c.Enforce, v1alpha1.RecoveryTarget) // no other name covers node recovery
+}
+
+// validateEnforcedLocks applies MayEnforceLocks to each name in the list, after the targets of presets have been added.
+func validateEnforcedLocks(cfg *Config) field.ErrorList {
+	if cfg.MayEnforceLocks() {
+		return nil
+	}
+	locks := sets.New[string]()
+	for _, target := range slices.Concat(cfg.Entries, cfg.Objects) {
+		if target.Lock {
+			locks.Insert(target.Name)
+		}
+	}
+
+	var allErrs field.ErrorList
+	choices := cfg.enforceChoices()
+	for i, name := range cfg.Enforce {
+		covered := choices[name].Intersection(locks)
+		if covered.Len() == 0 {
+			continue
+		}
+		edit := fmt.Sprintf("remove %q from enforce", name)
+		if !covered.Equal(choices[name]) {
+			edit = fmt.Sprintf("replace %q with the names of its other targets", name)
+		}
+		detail := fmt.Sprintf("a lock (%s) cannot be enforced while nodeRecovery deletes Nodes with confirm: Label. "+
+			"If a bad update broke the lock's holder, the agents would delete its Node and release the lock, so that the update could break the next node. "+
+			"Either remove nodeRecovery.prune, or %s and release the lock by hand when needed", strings.Join(sets.List(covered), ", "), edit)
+		allErrs = append(allErrs, field.Invalid(field.NewPath("enforce").Index(i), name, detail))
+	}
+	return allErrs
 }

@@ -97,3 +97,61 @@ func TestEnforceMistakes(t *testing.T) {
 		t.Errorf("got the error %v, want one with the complete list of names", err)
 	}
 }
+
+func TestLockBesideNodeRecovery(t *testing.T) {
+	const (
+		prune  = "\nnodeRecovery: {confirm: Label, prune: {after: 10m}}"
+		kured  = "\npresets: [kured, nfd]"
+		entry  = "resource: {version: v1, resource: things}, paths: [{path: status.nodes}]"
+		object = "resource: {version: v1, resource: things}, nodeName: {name: {}}"
+		both   = "enforce: [nodeRecovery, kured]" + kured
+	)
+	for name, tc := range map[string]struct {
+		body string
+		want []string // parts of the error, or none if the file is valid
+	}{
+		"preset": {
+			body: both + prune,
+			want: []string{`enforce[1]: Invalid value: "kured"`, "(kured-lock)", "bad update", "remove nodeRecovery.prune", `remove "kured" from enforce`, "by hand"},
+		},
+		"target of a preset": {body: "enforce: [kured-lock, nodeRecovery]" + kured + prune, want: []string{"enforce[0]", `remove "kured-lock"`}},
+		"wildcard":           {body: "enforce: ['*', nodeRecovery]" + kured + prune, want: []string{"(kured-lock)", `replace "*"`}},
+		"named twice":        {body: "enforce: ['*', nodeRecovery, kured]" + kured + prune, want: []string{`replace "*"`, `remove "kured"`}},
+		"paused":             {body: both + prune + "\npaused: true", want: []string{"(kured-lock)"}},
+		"entry":              {body: "enforce: [own, nodeRecovery]\nentries: [{name: own, lock: true, " + entry + "}]" + prune, want: []string{"(own)"}},
+		"object":             {body: "enforce: [own, nodeRecovery]\nobjects: [{name: own, lock: true, " + object + "}]" + prune, want: []string{"(own)"}},
+		"two locks": {
+			body: "enforce: ['*', nodeRecovery]\nobjects: [{name: own, lock: true, " + object + "}]" + kured + prune,
+			want: []string{"(kured-lock, own)"},
+		},
+		"lock that replaces a target of a preset": {
+			body: "enforce: [nfd, nodeRecovery]\nobjects: [{name: nfd-features, lock: true, " + object + "}]" + kured + prune,
+			want: []string{"(nfd-features)", `replace "nfd"`},
+		},
+		"label beside an infrastructure source": { // the label still suffices for a Node without an object
+			body: both + "\nnodeRecovery: {confirm: Label, prune: {after: 10m}, infrastructure: [{resource: {version: v1, resource: vms}, match: {providerID: spec.id}}]}",
+			want: []string{"(kured-lock)"},
+		},
+
+		"no recovery":             {body: "enforce: [kured]" + kured},
+		"taint alone":             {body: both + "\nnodeRecovery: {confirm: Label, taint: {after: 5m}}"},
+		"prune without after":     {body: both + "\nnodeRecovery: {confirm: Label, prune: {minReadyEtcdMembers: 0}}"},
+		"proof by infrastructure": {body: both + "\nnodeRecovery: {prune: {after: 10m}}"},
+		"recovery only reports":   {body: "enforce: ['*']" + kured + prune},
+		"lock only reports":       {body: "enforce: [nfd, nodeRecovery]" + kured + prune},
+		"lock with reportOnly":    {body: "enforce: ['*', nodeRecovery]\nentries: [{name: own, lock: true, reportOnly: true, " + entry + "}]" + prune},
+		"wildcard without a lock": {body: "enforce: ['*', nodeRecovery]\npresets: [nfd]" + prune},
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, err := Parse([]byte(header + tc.body))
+			if isValid := len(tc.want) == 0; (err == nil) != isValid {
+				t.Fatalf("got the error %v, want a valid file: %t", err, isValid)
+			}
+			for _, want := range tc.want {
+				if !strings.Contains(err.Error(), want) {
+					t.Errorf("want %q in the error: %v", want, err)
+				}
+			}
+		})
+	}
+}

@@ -11,6 +11,7 @@ type NodeRecovery struct {
 	// Confirm is the proof that a machine is gone, for both actions. Infrastructure, the default, requires that the Node's
 	// infrastructure object was deleted. Label also accepts the opt-in label on a Node without a known object, whose machine
 	// may still run. The cloud provider's shutdown taint always suffices for the taint, but never for the deletion.
+	// With Label and prune.after, `enforce` cannot cover both node recovery and a target with `lock: true`.
 	Confirm Confirmation `json:"confirm"`
 	// Label is the key of the label that opts a Node in if its value is "true". Defaults to unstale.dev/removable.
 	Label string `json:"label"`

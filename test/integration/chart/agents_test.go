@@ -318,7 +318,9 @@ func (c *cluster) remainingState(t *testing.T) []string {
 // TestAgentsWork installs the chart with every preset and every shape of target. With the chart's RBAC rules and admission
 // policies, agents must remove the state of a deleted node, and keep all other state.
 func TestAgentsWork(t *testing.T) {
-	c := installChart(t, apiserver.Start(t), testValues(presets.Names(), shapeTargets))
+	// kured's lock cannot be enforced while Nodes are deleted by label, which TestPruner covers.
+	values := strings.Replace(testValues(presets.Names(), shapeTargets), "confirm: Label", "confirm: Infrastructure", 1)
+	c := installChart(t, apiserver.Start(t), values)
 	agentNodes := []string{apiserver.Unique("agent"), apiserver.Unique("pruner")}
 	nodesWithState := slices.Concat(presets.LiveNodes, []string{presets.DeletedNode})
 	c.CreateNodes(t, slices.Concat(agentNodes, nodesWithState)...)

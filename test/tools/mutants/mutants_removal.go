@@ -77,6 +77,8 @@ var removalMutants = []mutant{
 		"agent/config/enforce.go", "if target.ReportOnly {", "if false {"},
 	{"node recovery must be named", "./agent/config", "TestEnforce",
 		"agent/config/enforce.go", "Delete(v1alpha1.RecoveryTarget, ", "Delete(v1alpha1.DefaultReportName, "},
+	{"no lock is enforced while Nodes are deleted by label", "./agent/config", "TestLockBesideNodeRecovery",
+		"agent/config/enforce.go", "if cfg.MayEnforceLocks() {", "if true {"},
 	{"hns-sets must be named", "./agent/config", "TestEnforce",
 		"agent/config/enforce.go", "hns.SetTargetName", "hns.ACLTargetName"},
 	{"no target deletes pods", "./status", "TestTargetsCannotDeleteStorage",

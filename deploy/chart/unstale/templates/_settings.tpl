@@ -3,7 +3,7 @@ The templates in this file repeat the logic of the Go package agent/config: they
 The chart needs the result for its RBAC rules, admission policies and mounts, and Helm cannot call the agent to get it.
 
 Change both together. TestChartAndAgentAgree in test/integration/chart checks that they accept the same names in config.enforce,
-and give each target the same mode.
+and give each target the same mode. The rule of Config.MayEnforceLocks is left to the validation Job.
 */}}
 
 {{/*
