@@ -19,6 +19,9 @@ import (
 // like kured's reboots, and because without agents nothing shows whether a deleted Node was a member.
 const ControlPlaneIsComplete = "no member of the control plane has failed or awaits replacement, because another reboot could cost the majority"
 
+// NoBadUpdateAwaits continues "check that". It is about the next node and not the holder, so that withdrawing the update meets it.
+const NoBadUpdateAwaits = "no bad update awaits the next node, because the lock may be all that holds it back"
+
 // forLocks returns the advice for the node's locks, and for its stale items in other targets that need their own sweep. The
 // unverified items of those targets are left to forUnverifiedItems. name is the one that the user has asked for.
 //
@@ -151,6 +154,6 @@ func release(node *scan.Node, item *scan.Item, name string) string {
 	if isRemovedIfNode(item) && !wasNode(node, name) {
 		conditions = append(conditions, name+" was a node of this cluster. If not, someone may have taken the lock by hand, so ask them")
 	}
-	conditions = append(conditions, "the machine of "+node.Name+" is gone, and not rebooting")
+	conditions = append(conditions, "the machine of "+node.Name+" is gone, and not rebooting", NoBadUpdateAwaits)
 	return releaseAfter(conditions, phrase.List(locks, maxListedNames)+":")
 }

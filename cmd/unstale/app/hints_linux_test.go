@@ -138,3 +138,30 @@ func TestFollowingTheHints(t *testing.T) {
 	// What is left of the deleted node has a manual step.
 	runCommand(t, paste("unstale why worker-10")).expect(t, exitOK, "Next step (preset bpfman): If the machine is gone").expectAbsent(t, "unstale sweep")
 }
+
+// TestLockBesideRecoveryIsReleasedByHand follows the way out for a lock that cannot be enforced. Every command on that way must ask
+// about a bad update.
+func TestLockBesideRecoveryIsReleasedByHand(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t))
+	crd := f.installOwnWidgets()
+	f.applyWidget(crd, "slots", "status: {nodes: {holder-1: 1}}")
+	targets := "\nnodeRecovery: {confirm: Label, prune: {after: 10m}}\nentries:\n" +
+		f.widgetTarget(crd, "slots", "paths: [{path: status.nodes}], lock: true") + f.policyTarget("trusted: true")
+	const badUpdate = "no bad update awaits the next node"
+
+	f.configure("enforce: [nodeRecovery, slots]" + targets)
+	f.sweep().expect(t, exitUsage, `remove "slots" from enforce`)
+
+	// The plan suggests enforcing the lock only if the file would stay valid.
+	f.configure("enforce: []" + targets)
+	f.run("plan", "slots", "nri").expect(t, exitOK, badUpdate, "remove nothing from slots, nri;")
+	f.configure("enforce: [nodeRecovery]" + targets)
+	f.run("plan", "slots", "nri").expect(t, exitOK, badUpdate, "remove nothing from nri;", "without --yes")
+	f.sweep("slots").expect(t, exitOK, "without --yes").expectAbsent(t, "to enforce")
+	f.expectNoWrites()
+
+	sweep := f.run("why", "holder-1").expect(t, exitOK, badUpdate).suggestions(t)[0]
+	startInTerminal(t, newCommand(t, sweep...)).waitFor(prompt).send("y\n").wait().
+		expect(t, exitOK, badUpdate).expectAbsent(t, "without --yes")
+	framework.Equal(t, len(statusKeys(f.getWidget(crd, "slots"))), 0)
+}

@@ -169,12 +169,21 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 	}
 	var reported []string
 	for _, report := range plan.Reports {
-		target := c.target(report.Target)
-		if report.Stale > 0 && report.Mode != status.Enforce {
-			reported = append(reported, argumentFor(target))
+		if report.Stale == 0 {
+			continue
 		}
-		if report.Stale > 0 && target.Lock {
-			c.addWarning(fmt.Errorf("before a sweep releases the lock of %s, check that %s", argumentFor(target), advice.ControlPlaneIsComplete))
+		target := c.target(report.Target)
+		if target.Lock {
+			c.addWarning(fmt.Errorf("before a sweep releases the lock of %s, check that %s; also check that %s",
+				argumentFor(target), advice.ControlPlaneIsComplete, advice.NoBadUpdateAwaits))
+		}
+		switch {
+		case report.Mode == status.Enforce:
+		case target.Lock && !c.cfg.MayEnforceLocks():
+			c.addWarning(fmt.Errorf("the lock of %s cannot be enforced while nodeRecovery deletes Nodes with confirm: Label; "+
+				"to release it, sweep that target without --yes", argumentFor(target)))
+		default:
+			reported = append(reported, argumentFor(target))
 		}
 	}
 	if paused := pausedReports(c.freshReports()); len(paused) > 0 && !c.cfg.Paused {
