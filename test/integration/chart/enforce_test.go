@@ -230,6 +230,18 @@ func TestNotesWarnOfClearOnStop(t *testing.T) {
 	}
 }
 
+// TestNotesSuggestNoLockBesideRecovery verifies that the agents accept the list that the notes suggest for config.enforce.
+func TestNotesSuggestNoLockBesideRecovery(t *testing.T) {
+	const targets = "presets: [kured, nfd], nodeRecovery: {confirm: Label, prune: {after: 10m}}"
+	for enforce, want := range map[string]string{"[]": `["kured"]`, "[nodeRecovery]": `["nodeRecovery","nfd"]`} {
+		notes, err := renderNotes(t, "enforce: "+enforce+", "+targets)
+		if err != nil || !strings.Contains(notes, "config.enforce="+want) {
+			t.Errorf("%s: got the error %v and these notes, want them to suggest %s\n%s", enforce, err, want, notes)
+		}
+		parseAgentConfig(t, renderObjects(t, "config: {enforce: "+want+", "+targets+"}"))
+	}
+}
+
 // TestEnforceMistakes verifies that the templates reject each mistake in what may be removed, because the hook can be skipped.
 // The error must say what to write.
 func TestEnforceMistakes(t *testing.T) {
