@@ -222,7 +222,9 @@ func taint(f *facts) *stuck.Step {
 		CanLoseData: true,
 	}
 	if f.ShutDown {
-		step.Instruction = "The cloud provider reports that the machine is shut down. Start it again, or move its pods, which lose their emptyDir data:"
+		// Some providers also report a suspended machine. This step can lack the majority check, so it must not ask to power one off.
+		step.Instruction = "The cloud provider reports that the machine is shut down. Start it again, or check that it is really off. " +
+			"If it is only suspended, its pods could run twice. If it is off, move its pods, which lose their emptyDir data:"
 	}
 	step.Expect += taintScope(f)
 	if len(f.claimed) > 0 {
