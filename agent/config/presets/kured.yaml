@@ -8,7 +8,8 @@ anyNamespace: true
 # Written by kured on the node that is about to reboot, and by people, under any name, to pause reboots. A lock is
 # therefore removed only if agents have seen its holder as a Node, or with `unstale sweep kured --node NAME`. Agents
 # wait for an hour, because on some clouds a Node is deleted while its machine reboots. They leave the lock of a control
-# plane Node to that sweep.
+# plane Node to that sweep. No matter who deletes the holder's Node, releasing the lock can let a bad update reach the
+# next node; see docs/troubleshooting/cleanup.md#kureds-lock-is-not-released.
 #
 # Checked against kubereboot/kured@51220cc (2026-08-10) and kubereboot/charts@8927217 (2026-07-29).
 apiVersion: unstale.dev/v1alpha1
