@@ -76,7 +76,7 @@ type Target struct {
 
 	// Lock declares that each entry or object is a lock, which other nodes wait for. A scan then reports it as blocked if
 	// its node is down, or if no Node has the name of its holder. If a Node was seen to be deleted with a control
-	// plane role, only a sweep that names the node removes its lock. You cannot enforce a lock together with node
+	// plane role, only a sweep that names the node removes its lock. `enforce` cannot cover both a lock and node
 	// recovery that has `confirm: Label` and `prune.after`.
 	Lock bool `json:"lock,omitempty"`
 

@@ -127,7 +127,8 @@ func checkNodeFinalizer(f *facts) *stuck.Step {
 		Action: stuck.CheckFinalizer,
 		Instruction: nameOnlyCopies(f.OnlyCopies) + checkController("the Node "+f.Name, f.Finalizers[0]) +
 			", drain the Node, check that no volume is still attached, end its machine at its provider, and remove its etcd member if it has one. " +
-			"Then remove that one finalizer. If a volume stays attached, only power the machine off, because its provider could delete that volume with it.",
+			"Then remove that one finalizer. If a volume stays attached, only power the machine off, because its provider could delete that volume " +
+			"when it deletes the machine.",
 		Expect: "The controller may only be waiting for a drain or a volume. The machine's disks can also hold data that unstale does not see, " +
 			"such as that of hostPath volumes. Once the machine is off, its Node becomes Unknown, and the steps that follow lead to the command for the finalizer.",
 		CanLoseData: true,

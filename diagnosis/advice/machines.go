@@ -224,7 +224,7 @@ func taint(f *facts) *stuck.Step {
 	if f.ShutDown {
 		// Some providers also report a suspended machine. This step can lack the majority check, so it must not ask to power one off.
 		step.Instruction = "The cloud provider reports that the machine is shut down. Start it again, or check that it is really off. " +
-			"If it is only suspended, its pods could run twice. If it is off, move its pods, which lose their emptyDir data:"
+			"If you taint a machine that is only suspended, its pods could run twice. If it is off, move its pods, which lose their emptyDir data:"
 	}
 	step.Expect += taintScope(f)
 	if len(f.claimed) > 0 {

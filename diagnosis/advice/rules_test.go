@@ -369,7 +369,7 @@ func TestNextStep(t *testing.T) {
 		{name: "first minutes", parts: []part{recently("Unknown"), pod("")}, want: taint, says: "rebooting"},
 		{name: "shut down", parts: []part{w("Unknown", "", shutDown), pod("")}, want: taint, says: "cloud provider", omit: "make sure"},
 		{name: "shut down, or only suspended", parts: []part{w("Unknown", "", shutDown), pod("")},
-			want: taint, says: "check that it is really off. If it is only suspended, its pods could run twice"},
+			want: taint, says: "check that it is really off. If you taint a machine that is only suspended, its pods could run twice"},
 		{name: "parked with a pod", parts: []part{w("Unknown", keep, ""), pod("")}, want: taint},
 		{name: "healthy", parts: []part{w("True", labeled, ""), pod(""), attached, local}},
 		{name: "no Ready condition", parts: []part{func(f *fixture) { f.Apply(kube.Nodes, "Node", "w", "", "", "") }, evicted("", ""), attached}},

@@ -180,8 +180,8 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 		switch {
 		case report.Mode == status.Enforce:
 		case target.Lock && !c.cfg.MayEnforceLocks():
-			c.addWarning(fmt.Errorf("the lock of %s cannot be enforced while nodeRecovery deletes Nodes with confirm: Label; "+
-				"to release it, sweep that target without --yes", argumentFor(target)))
+			c.addWarning(fmt.Errorf("agents may not release the lock of %s while nodeRecovery deletes Nodes with confirm: Label; "+
+				"with this configuration, only a sweep without --yes can", argumentFor(target)))
 		default:
 			reported = append(reported, argumentFor(target))
 		}

@@ -318,7 +318,7 @@ func (c *cluster) remainingState(t *testing.T) []string {
 // TestAgentsWork installs the chart with every preset and every shape of target. With the chart's RBAC rules and admission
 // policies, agents must remove the state of a deleted node, and keep all other state.
 func TestAgentsWork(t *testing.T) {
-	// kured's lock cannot be enforced while Nodes are deleted by label, which TestPruner covers.
+	// kured's lock cannot be enforced while Nodes are deleted by label. TestPruner covers that deletion.
 	values := strings.Replace(testValues(presets.Names(), shapeTargets), "confirm: Label", "confirm: Infrastructure", 1)
 	c := installChart(t, apiserver.Start(t), values)
 	agentNodes := []string{apiserver.Unique("agent"), apiserver.Unique("pruner")}
