@@ -120,7 +120,7 @@ func validateEnforcedLocks(cfg *Config) field.ErrorList {
 			edit = fmt.Sprintf("replace %q with the names of the targets that are not locks,", name)
 		}
 		detail := fmt.Sprintf("agents may not release a lock (%s) while nodeRecovery deletes Nodes with confirm: Label. "+
-			"If a bad update broke the lock's holder, they would delete its Node and release the lock, and the update could break the next node. "+
+			"If a bad update broke the lock's holder, the agents would delete its Node and release the lock, and the update could break the next node. "+
 			"Either remove nodeRecovery.prune, or %s and release the lock by hand when needed", strings.Join(sets.List(covered), ", "), edit)
 		allErrs = append(allErrs, field.Invalid(field.NewPath("enforce").Index(i), name, detail))
 	}

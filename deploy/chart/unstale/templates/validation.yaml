@@ -1,6 +1,6 @@
 {{- /*
 Rejects the values that only the chart cannot support, and mistakes in what may be removed, because hooks can be skipped. The
-schema and validate-job.yaml check the rest.
+schema and validate-job.yaml check the rest, including whether a lock may be enforced beside node recovery.
 */}}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- $config := $settings.config }}
