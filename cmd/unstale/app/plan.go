@@ -131,15 +131,15 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 		}
 		hints = append(hints, c.newHint("Remove "+printer.Describe(stale), "sweep", sweepArgs...))
 	}
-	hints = append(hints, c.explainKeptLocks(plan.Reports)...)
+	hints = append(hints, c.explainSkippedLocks(plan.Reports)...)
 	c.warnAboutBuiltinPresets(reports)
 	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, OverLimit: plan.OverLimit, Hints: hints}, skipped...)
 	return cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))
 }
 
-// explainKeptLocks warns about what a sweep leaves in the targets that it must be given by name, and suggests the command that
+// explainSkippedLocks warns about what a sweep leaves in the targets that it must be given by name, and suggests the command that
 // the scan does.
-func (c *cluster) explainKeptLocks(reports []status.TargetReport) (hints []printer.Hint) {
+func (c *cluster) explainSkippedLocks(reports []status.TargetReport) (hints []printer.Hint) {
 	for i := range reports {
 		target, holders := c.target(reports[i].Target), advice.LockHolders(&reports[i])
 		if c.namesTargets || !c.isSweptOnlyByName(target) || len(holders) == 0 {

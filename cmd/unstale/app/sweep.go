@@ -153,7 +153,7 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, included, skipped []status.
 			c.addWarning(fmt.Errorf("skipped %s (%s), because its grace period is %s", argumentFor(&skipped[i]), report.State, skipped[i].GracePeriod))
 		}
 	}
-	hints := c.explainKeptLocks(skippedPlan.Reports)
+	hints := c.explainSkippedLocks(skippedPlan.Reports)
 
 	// A user who reviews the plan may approve more removals than maxStale allows. With --yes, there is no review.
 	plan, err := c.buildPlan(c.cmd.Context(), included, o.yes)
