@@ -150,9 +150,9 @@ func (c *cluster) explainSkippedLocks(reports []status.TargetReport) (hints []pr
 			who += " and " + printer.Count(len(holders)-1, "more node")
 		}
 		if reports[i].Stale > 0 {
-			c.addWarning(fmt.Errorf("%s is kept for %s unless you pass that target to sweep, because its grace period is %s", argumentFor(target), who, target.GracePeriod))
+			c.addWarning(fmt.Errorf("a sweep skips %s for %s unless you pass that target to it, because its grace period is %s", argumentFor(target), who, target.GracePeriod))
 		} else { // the name is unverified, or that of a control plane Node
-			c.addWarning(fmt.Errorf("%s is kept for %s unless you pass that target and --node to sweep", argumentFor(target), who))
+			c.addWarning(fmt.Errorf("a sweep skips %s for %s unless you pass that target and --node to it", argumentFor(target), who))
 		}
 		hints = append(hints, c.newHint(reviewLock, "why", holders[0]))
 	}
@@ -193,7 +193,8 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 	if c.cfg.Paused {
 		c.addWarning(fmt.Errorf("%s is paused, so removals were stopped on purpose; with this configuration, agents and sweeps with --yes remove nothing", c.opts.configFile))
 	} else if len(reported) > 0 {
-		c.addWarning(fmt.Errorf("agents and sweeps with --yes remove nothing from %s; to change that, add the preset or the target to enforce", strings.Join(reported, ", ")))
+		c.addWarning(fmt.Errorf("with this configuration, agents and sweeps with --yes remove nothing from %s; "+
+			"to change that, add the preset or the target to enforce", strings.Join(reported, ", ")))
 	}
 
 	var found []string

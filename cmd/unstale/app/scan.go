@@ -90,7 +90,7 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 }
 
 // reviewLock describes the command that the scan, plan and sweep all suggest for a target that is swept only by name.
-const reviewLock = "Review a kept lock"
+const reviewLock = "Review a lock"
 
 func (c *cluster) scanHints(result *scan.Result, wide bool) (hints []printer.Hint) {
 	adviser, explained := c.adviser(), advice.NodeToExplain(result)

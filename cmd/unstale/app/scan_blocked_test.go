@@ -64,7 +64,7 @@ func TestLockIsTheOnlyTrace(t *testing.T) {
 			}
 		}
 	}
-	run("plan", "--node=lost-1", "--exit-code").expect(t, exitAttention, "kured is kept for lost-1")
+	run("plan", "--node=lost-1", "--exit-code").expect(t, exitAttention, "a sweep skips kured for lost-1")
 	run("plan", "--trusted").expect(t, exitOK, "lost-1  Remove")
 
 	// One sweep releases all locks of the holder, so one step must name them all.

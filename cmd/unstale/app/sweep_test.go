@@ -240,12 +240,12 @@ func TestSweepSkipsLongGracePeriod(t *testing.T) {
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + lockTarget)
 
 	f.sweep().
-		expect(t, exitOK, "lock is kept for gone-d", "grace period is 1h0m0s", "unstale why gone-d --config=", "Removed 3 of 3").
+		expect(t, exitOK, "a sweep skips lock for gone-d", "grace period is 1h0m0s", "unstale why gone-d --config=", "Removed 3 of 3").
 		expectAbsent(t, "Widget")
 	f.expectKeys(liveKeys)
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), []string{"gone-d"})
 
-	f.run("sweep", "lock", "--dry-run").expect(t, exitOK, "gone-d").expectAbsent(t, "is kept")
+	f.run("sweep", "lock", "--dry-run").expect(t, exitOK, "gone-d").expectAbsent(t, "a sweep skips")
 	f.sweep("--node=gone-d").expect(t, exitFailed, "unstale why gone-d ").expectAbsent(t, "no state")
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), []string{"gone-d"})
 
@@ -443,7 +443,7 @@ func TestSweepYesObeysEnforceAndPaused(t *testing.T) {
 	}
 
 	f.configure("enforce: [widgets]" + targets)
-	f.sweep().expect(t, exitOK, "remove nothing from nri;")
+	f.sweep().expect(t, exitOK, "with this configuration, agents and sweeps with --yes remove nothing from nri;")
 	framework.Equal(t, f.widgetNames(crd), "n0")
 	f.expectKeys(allKeys)
 }
@@ -635,7 +635,7 @@ func TestCommandsAgreeAboutALock(t *testing.T) {
 	expectReview := func(holder string) {
 		for _, args := range commands {
 			r := run(args...)
-			_, hint, _ := strings.Cut(r.stdout, "Review a kept lock:")
+			_, hint, _ := strings.Cut(r.stdout, "Review a lock:")
 			if !strings.HasPrefix(strings.TrimSpace(hint), "unstale why "+holder+" ") || strings.Contains(r.stdout, "never seen") {
 				t.Errorf("%q prints:\n%s", args, r.stdout)
 			}
@@ -646,14 +646,14 @@ func TestCommandsAgreeAboutALock(t *testing.T) {
 	expectReview("gone-z")
 	f.server.Apply(t, "default", kuredYAML("kured", "default", "gone-b"))
 	expectReview("gone-b")
-	run("why", "gone-b").expect(t, exitOK, "Kept, unless you name kured in")
+	run("why", "gone-b").expect(t, exitOK, "A sweep that names kured would remove")
 	f.createReport()
 	f.setDeletedNodes(time.Minute, "gone-b")
 	expectReview("gone-b")
-	run("plan", "kured").expectAbsent(t, "kept lock")
+	run("plan", "kured").expectAbsent(t, reviewLock)
 
 	f.server.Apply(t, "default", kuredYAML("kured", "default", f.nodes[0]))
 	for _, args := range commands {
-		run(args...).expectAbsent(t, "kept lock", "is kept for")
+		run(args...).expectAbsent(t, reviewLock, "a sweep skips")
 	}
 }

@@ -59,7 +59,7 @@ func (w *Why) WriteText(out *Buffer) {
 	if !urgent {
 		w.writeLeftovers(out, node, false)
 	} else if count := countReferences(node); count > 0 {
-		out.Printf("Its name is also in %s, which can wait. For details, use -o wide.\n", Count(count, "object"))
+		out.Printf("Its name is also in %s. For details, use -o wide.\n", Count(count, "object"))
 	}
 	w.writeWarnings(out)
 	writeCoverage(out, w.Result, true)
@@ -288,7 +288,7 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 func headingOf(item *scan.Item) string {
 	switch {
 	case item.Class == v1alpha1.Stale && item.RequiredArgument != "":
-		return "Kept, unless you name " + item.RequiredArgument + " in a sweep:"
+		return "A sweep that names " + item.RequiredArgument + " would remove:"
 	case item.Message == status.NodeGone:
 		return "A sweep would remove:"
 	case item.Class == v1alpha1.Stale:
