@@ -29,11 +29,15 @@ func untaint(f *facts) *stuck.Step {
 // beforeUntaint returns the precondition of every step that removes the out-of-service taint. A storage driver that fences a tainted
 // node ends the fence with the taint, and the old mounts can then write again (rook/rook#17790).
 func beforeUntaint(f *facts) string {
+	recovery := ""
+	if !f.TaintedByHand {
+		recovery = " Node recovery does not wait for that, and can remove its own taint a minute after the Node is Ready."
+	}
 	if f.ControlPlane {
 		return "follow your storage driver's instructions if the machine kept running while it was tainted. " +
-			"It can still have volumes mounted that other nodes now use, and a restart could cost the control plane its majority."
+			"It can still have volumes mounted that other nodes now use, and a restart could cost the control plane its majority." + recovery
 	}
-	return "restart the machine if it kept running while it was tainted, because it can still have volumes mounted that other nodes now use."
+	return "restart the machine if it kept running while it was tainted, because it can still have volumes mounted that other nodes now use." + recovery
 }
 
 // checkDrain does not suggest ending the machine, because the Node is Ready, and its pods may be protected on purpose.

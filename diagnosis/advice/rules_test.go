@@ -237,6 +237,10 @@ func TestNextStep(t *testing.T) {
 		says, omit   string
 	}{
 		{name: "forgotten taint", parts: []part{w("True", "", outOfService)}, want: "Untaint: taint node w node.kubernetes.io/out-of-service-"},
+		{name: "back with the taint of node recovery", parts: []part{w("True", "", "taints: ["+byRecovery+"]")},
+			want: "Untaint: taint node w node.kubernetes.io/out-of-service-", says: "can remove its own taint"},
+		{name: "server back with the taint of node recovery", parts: []part{w("True", server, "taints: ["+byRecovery+"]"), others(2, "True", 0, server)},
+			want: "Untaint: taint node w node.kubernetes.io/out-of-service-", says: "can remove its own taint"},
 		{name: "forgotten taint of a server", parts: []part{w("True", server, outOfService), others(2, "True", 0, server)},
 			want: "Untaint: taint node w node.kubernetes.io/out-of-service-", says: "storage driver"},
 		{name: "only server, tainted and NotReady", parts: []part{w("False", server, outOfService)}, want: "RepairMachine", says: "remove the out-of-service taint"},
@@ -559,6 +563,9 @@ func TestNextStep(t *testing.T) {
 					if restarts == n.ControlPlane || asksDriver != n.ControlPlane {
 						t.Errorf("want a restart before the taint is removed, or for the control plane the storage driver's instructions: %s", text)
 					}
+				}
+				if n.TaintedByHand && strings.Contains(text, "can remove its own taint") {
+					t.Errorf("the step suggests that node recovery removes a person's taint: %s", text)
 				}
 				if step.CanLoseData {
 					got += " (data)"
