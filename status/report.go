@@ -57,6 +57,8 @@ type ResourceReport struct {
 	UID  string          `json:"-"`
 	// Terminating is true for a shared resource that has entries and waits for its finalizers.
 	Terminating bool `json:"-"`
+	// Kept is true if an annotation protects the items. The finding of an existing Node does not show that.
+	Kept bool `json:"-"`
 }
 
 // ObjectReference returns the object for Events. Its Kind is empty if it is unknown.

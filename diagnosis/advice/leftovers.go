@@ -96,6 +96,10 @@ func (a *Adviser) withCommand(step *stuck.Step) *stuck.Step {
 func (a *Adviser) forItem(node *scan.Node, item *scan.Item) string {
 	reason := cmp.Or(item.IfNode.Reason, item.Reason)
 	advice, label := verdict.LookupHelp(string(reason)).Advice, nextStep
+	if item.IsLock && reason == verdict.KeptByAnnotation { // without the annotation, agents may release the lock
+		advice = "Find out why the lock was kept, such as a bad update. " +
+			"Only once that is resolved, remove the annotation that keeps it, and run this command again."
+	}
 	target := a.Target(item.Target)
 	isOtherName := item.Reason == verdict.UnknownName && item.IfNode.Reason == "" // unverified, and not the one that was asked for
 	switch {

@@ -22,6 +22,14 @@ const ControlPlaneIsComplete = "no member of the control plane has failed or awa
 // NoBadUpdateAwaits continues "check that". It is about the next node and not the holder, so that withdrawing the update meets it.
 const NoBadUpdateAwaits = "no bad update awaits the next node, because the lock may be all that holds it back"
 
+// AgentsMayRelease reports whether the item is a lock that enforcing agents could release, now or later. That includes the lock of a
+// Node that is down, because the next step can be to delete it, and an unverified lock, because the agents may have seen its Node.
+func AgentsMayRelease(node *scan.Node, item *scan.Item) bool {
+	isHolderLost := item.Class != v1alpha1.Live || node.State.IsDown()
+	isLeftAlone := item.Kept || node.HasControlPlaneRole || !isNodeName(item.Key)
+	return item.IsLock && isHolderLost && !isLeftAlone
+}
+
 // forLocks returns the advice for the node's locks, and for its stale items in other targets that need their own sweep. The
 // unverified items of those targets are left to forUnverifiedItems. name is the one that the user has asked for.
 //

@@ -244,6 +244,7 @@ func (s *search) addSignsOfLife(found *stuck.Result) {
 			}
 			n.AgentRuns = slices.ContainsFunc(names, hasAgent)
 			n.ControlPlane = s.Tracker.Lookup(n.Name).WasControlPlane
+			n.HasControlPlaneRole = n.ControlPlane
 			if i := slices.IndexFunc(names, isReporting); i >= 0 {
 				n.RenamedTo = s.Tracker.Lookup(names[i]).Node
 			} else if ip, err := netip.ParseAddr(n.Name); err == nil {

@@ -157,6 +157,8 @@ type Item struct {
 	RequiredArgument string `json:"-"`
 	// IsLock is true if the target is a lock.
 	IsLock bool `json:"-"`
+	// Kept is status.ResourceReport.Kept.
+	Kept bool `json:"-"`
 
 	copies []string // the resources of other API groups that serve the same object
 }

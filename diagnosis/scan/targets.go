@@ -96,6 +96,7 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, summa
 				},
 				Finding: finding,
 				IsLock:  target.Lock,
+				Kept:    r.Kept,
 			})
 		}
 	}

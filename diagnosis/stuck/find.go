@@ -237,6 +237,7 @@ func (c *cluster) newNode(in *corev1.Node, selected bool) *Node {
 		created:      in.CreationTimestamp.Time,
 	}
 	_, n.runsEtcd = in.Labels[kube.EtcdRole]
+	n.HasControlPlaneRole = role != ""
 	n.runsAPIServer = n.ControlPlane && role != kube.EtcdRole
 	if machine := in.Annotations["cluster.x-k8s.io/machine"]; machine != "" {
 		n.Machine = path.Join(in.Annotations["cluster.x-k8s.io/cluster-namespace"], machine)

@@ -122,7 +122,7 @@ type Node struct {
 	SelectedBy []Pod `json:"-"`
 
 	// The remaining fields are for package advice. They are zero unless the Node exists, except that package scan sets
-	// ControlPlane for a deleted Node whose role the agents have recorded.
+	// ControlPlane and HasControlPlaneRole for a deleted Node whose role the agents have recorded.
 
 	Recent        bool   `json:"-"` // Ready changed less than five minutes ago
 	JustDeleted   bool   `json:"-"` // its deletion was requested less than five minutes ago
@@ -134,6 +134,8 @@ type Node struct {
 	Karpenter     bool   `json:"-"` // it has KarpenterFinalizer
 	Machine       string `json:"-"` // its Machine, as NAMESPACE/NAME
 	OpenShift     bool   `json:"-"` // that Machine belongs to OpenShift, and not to Cluster API
+	// HasControlPlaneRole is true if a role label shows ControlPlane. Agents recognize a member in no other way.
+	HasControlPlaneRole bool `json:"-"`
 	// MachineTerminating is true if that Machine is known to be terminating. Package scan sets it.
 	MachineTerminating bool `json:"-"`
 	// MayServeAPI is true for a control plane Node that is down or terminating, unless the other working machines are a majority.

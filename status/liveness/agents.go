@@ -46,6 +46,13 @@ func (a *AgentSource) FreshReports() []*v1alpha1.SweepReport {
 	return a.fresh
 }
 
+// FoundNoReport reports whether the last Refresh has shown that there is no SweepReport. It is false if that Refresh failed.
+func (a *AgentSource) FoundNoReport() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return len(a.reports) == 0 && !a.failed
+}
+
 // Refresh reads the SweepReports and tells the Tracker which agents are running. A running agent keeps the entries of
 // its node alive.
 //

@@ -60,6 +60,7 @@ func newResourceReport(obj *corev1.ObjectReference, entries int, items ...*item)
 	}
 	for _, it := range items {
 		report.Terminating = it.Resource != nil && it.Resource.Terminating()
+		report.Kept = it.Protection.Reason == verdict.KeptByAnnotation
 		finding := verdict.Finding{
 			Key:     it.Node,
 			Class:   it.class,

@@ -18,6 +18,7 @@ import (
 	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/sweep"
 )
 
@@ -186,6 +187,18 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 			reported = append(reported, argumentFor(target))
 		}
 	}
+	// With --node, the lock of a control plane Node is stale too, but not for agents.
+	isStaleForAgents := func(f verdict.Finding) bool {
+		return f.Class == v1alpha1.Stale && !c.tracker.Lookup(f.Key).WasControlPlane
+	}
+	for _, report := range slices.Concat(plan.Reports, skipped) {
+		target := c.target(report.Target)
+		for _, resource := range report.Resources {
+			if target.Lock && slices.ContainsFunc(resource.Findings, isStaleForAgents) {
+				c.warnAboutRelease(target, cmp.Or(resource.Type.Kind, "object")) // a list of metadata omits the kind
+			}
+		}
+	}
 	if paused := pausedReports(c.freshReports()); len(paused) > 0 && !c.cfg.Paused {
 		c.addWarning(fmt.Errorf("agents of SweepReport %s are paused, so someone may have stopped removals on purpose; their pause does not stop a sweep",
 			strings.Join(paused, ", ")))
@@ -213,6 +226,17 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 			c.addWarning(fmt.Errorf("found no state of %s in the targets", node))
 		}
 	}
+}
+
+// warnAboutRelease says how to keep a lock from the agents, unless the cluster has none. kind is that of the object with the lock.
+// It is a warning, because an urgent step hides the advice. It says "if", because the agents can have a renamed copy of the target.
+func (c *cluster) warnAboutRelease(target *status.Target, kind string) {
+	hasNoAgents := c.agents != nil && c.agents.FoundNoReport()
+	if hasNoAgents || target.ReportOnly {
+		return
+	}
+	c.addWarning(fmt.Errorf("if agents enforce %s, they can release a deleted Node's lock without asking; to keep the lock, annotate its %s "+
+		"with %s=true, which also hides it from the scan until you remove that", argumentFor(target), kind, document.KeepAnnotation))
 }
 
 // warnAboutBuiltinPresets warns if a plan without --config removes anything in a cluster whose agents have targets. It compares no

@@ -60,8 +60,13 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 	if err != nil {
 		return err
 	}
-	why := &printer.Why{Scan: o.newOutput(c, "Why", result), Node: node}
 	adviser, found := c.adviser(), result.Nodes[0]
+	for _, item := range found.Items {
+		if advice.AgentsMayRelease(found, &item) {
+			c.warnAboutRelease(c.target(item.Target), item.Kind)
+		}
+	}
+	why := &printer.Why{Scan: o.newOutput(c, "Why", result), Node: node}
 	if unknown := c.unknownTargets(); len(unknown) == 1 && unknown[0].configFlag != "" && o.configFile == "" {
 		adviser.WhyWithAgentConfig = c.opts.suggestCommand(cmd, "why", node, unknown[0].configFlag)
 	}

@@ -61,7 +61,9 @@ func (w *Why) WriteText(out *Buffer) {
 	} else if count := countReferences(node); count > 0 {
 		out.Printf("Its name is also in %s. For details, use -o wide.\n", Count(count, "object"))
 	}
-	w.writeWarnings(out)
+	for _, warning := range w.Warnings {
+		out.fill("Warning: ", warning, out.Width)
+	}
 	writeCoverage(out, w.Result, true)
 	if !urgent {
 		writeHints(out, w.Hints)
