@@ -157,7 +157,7 @@ type Item struct {
 	RequiredArgument string `json:"-"`
 	// IsLock is true if the target is a lock.
 	IsLock bool `json:"-"`
-	// Kept is status.ResourceReport.Kept.
+	// Kept is true if an annotation protects the item, even while its Node exists.
 	Kept bool `json:"-"`
 
 	copies []string // the resources of other API groups that serve the same object

@@ -112,7 +112,7 @@ func TestWarningThatAgentsReleaseALock(t *testing.T) {
 
 			var got []string
 			check := func(command string, r result) {
-				r.expect(t, exitOK).expectAbsent(t, "annotate its  with")
+				r.expect(t, exitOK).expectAbsent(t, "annotate its  with") // an empty kind
 				got = append(got, slices.Repeat([]string{command}, strings.Count(r.stdout, releaseWarning))...)
 			}
 			check("why", f.run("why", holder).expect(t, exitOK, cmp.Or(tc.whySays, "lock of")))
