@@ -112,7 +112,7 @@ func TestLongWhy(t *testing.T) {
 
 	why("gone-a").expect(t, exitOK, "11 more like it in target nodes", "11 more like it in target finalizers", "/kept, status.nodes", "/default, status.nodes").
 		expectCount(t, ", status.nodes", 3).expectCount(t, "which this node holds", 4).expectCount(t, "\n  lock of", 8)
-	why(f.nodes[0]).expect(t, exitOK, "12 more like it in target nodes", "/default, status.nodes").expectCount(t, ", status.nodes", 2)
+	why(f.nodes[0]).expect(t, exitOK, "11 more like it in target nodes", "/kept, status.nodes", "/default, status.nodes").expectCount(t, ", status.nodes", 3)
 	for _, node := range []string{"gone-a", f.nodes[0]} {
 		why(node, "-o", "wide").expectCount(t, ", status.nodes", 14).expectAbsent(t, "more like it")
 		why(node, "-o", "json").expectCount(t, `"path": "status.nodes"`, 14)

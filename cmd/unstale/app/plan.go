@@ -151,9 +151,9 @@ func (c *cluster) explainSkippedLocks(reports []status.TargetReport) (hints []pr
 			who += " and " + printer.Count(len(holders)-1, "more node")
 		}
 		if reports[i].Stale > 0 {
-			c.addWarning(fmt.Errorf("a sweep skips %s for %s unless you pass that target to it, because its grace period is %s", argumentFor(target), who, target.GracePeriod))
+			c.addWarning(fmt.Errorf("a sweep skips %s for %s unless you pass that target, whose grace period is %s", argumentFor(target), who, target.GracePeriod))
 		} else { // the name is unverified, or that of a control plane Node
-			c.addWarning(fmt.Errorf("a sweep skips %s for %s unless you pass that target and --node to it", argumentFor(target), who))
+			c.addWarning(fmt.Errorf("a sweep skips %s for %s unless you pass that target and --node", argumentFor(target), who))
 		}
 		hints = append(hints, c.newHint(reviewLock, "why", holders[0]))
 	}
@@ -181,22 +181,18 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 		switch {
 		case report.Mode == status.Enforce:
 		case target.Lock && !c.cfg.MayEnforceLocks():
-			c.addWarning(fmt.Errorf("agents may not release the lock of %s while nodeRecovery deletes Nodes with confirm: Label; "+
-				"with this configuration, only a sweep without --yes can", argumentFor(target)))
+			c.addWarning(fmt.Errorf("with this configuration, agents may not release the lock of %s, because nodeRecovery deletes Nodes with "+
+				"confirm: Label; only a sweep without --yes can", argumentFor(target)))
 		default:
 			reported = append(reported, argumentFor(target))
 		}
 	}
-	// With --node, the lock of a control plane Node is stale too, but not for agents.
-	isStaleForAgents := func(f verdict.Finding) bool {
-		return f.Class == v1alpha1.Stale && !c.tracker.Lookup(f.Key).WasControlPlane
-	}
+	wasWorker := func(holder string) bool { return !c.tracker.Lookup(holder).WasControlPlane }
 	for _, report := range slices.Concat(plan.Reports, skipped) {
-		target := c.target(report.Target)
-		for _, resource := range report.Resources {
-			if target.Lock && slices.ContainsFunc(resource.Findings, isStaleForAgents) {
-				c.warnAboutRelease(target, cmp.Or(resource.Type.Kind, "object")) // a list of metadata omits the kind
-			}
+		// Without a fresh report, the agents may have seen the deletion of a holder that is unverified here.
+		mayBeStale := report.Stale > 0 || len(c.freshReports()) == 0
+		if target := c.target(report.Target); target.Lock && mayBeStale && slices.ContainsFunc(advice.LockHolders(&report), wasWorker) {
+			c.warnAboutRelease(target, cmp.Or(report.Resources[0].Type.Kind, "object")) // a list of metadata omits the kind
 		}
 	}
 	if paused := pausedReports(c.freshReports()); len(paused) > 0 && !c.cfg.Paused {
@@ -236,7 +232,7 @@ func (c *cluster) warnAboutRelease(target *status.Target, kind string) {
 		return
 	}
 	c.addWarning(fmt.Errorf("if agents enforce %s, they can release a deleted Node's lock without asking; to keep the lock, annotate its %s "+
-		"with %s=true, which also hides it from the scan until you remove that", argumentFor(target), kind, document.KeepAnnotation))
+		"with %s=true, which also hides it from the scan until you remove the annotation", argumentFor(target), kind, document.KeepAnnotation))
 }
 
 // warnAboutBuiltinPresets warns if a plan without --config removes anything in a cluster whose agents have targets. It compares no

@@ -646,11 +646,12 @@ func TestCommandsAgreeAboutALock(t *testing.T) {
 	expectReview("gone-z")
 	f.server.Apply(t, "default", kuredYAML("kured", "default", "gone-b"))
 	expectReview("gone-b")
-	run("why", "gone-b").expect(t, exitOK, "A sweep that names kured would remove")
+	run("why", "gone-b").expect(t, exitOK, "A sweep that names kured and this node would remove")
 	f.createReport()
 	f.setDeletedNodes(time.Minute, "gone-b")
 	expectReview("gone-b")
-	run("plan", "kured").expectAbsent(t, reviewLock)
+	run("why", "gone-b").expect(t, exitOK, "A sweep that names kured would remove")
+	run("plan", "kured").expect(t, exitOK, "gone-b  Remove").expectAbsent(t, reviewLock)
 
 	f.server.Apply(t, "default", kuredYAML("kured", "default", f.nodes[0]))
 	for _, args := range commands {

@@ -261,7 +261,10 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 			if slices.ContainsFunc(s.Targets, func(t scan.Target) bool { return t.Name == item.Target && t.Mode != v1alpha1.Enforce }) {
 				target += ", report only"
 			}
-			g, location = inUse, location+" ("+target+")"
+			location += " (" + target + ")"
+			if !item.Kept {
+				g = inUse
+			}
 		}
 		lines, groupOfLine = append(lines, lineOf(&item, location)), append(groupOfLine, g)
 	}
@@ -289,6 +292,10 @@ func (s *Scan) writeLeftovers(out *Buffer, node *scan.Node, withAdvice bool) {
 
 func headingOf(item *scan.Item) string {
 	switch {
+	case item.Reason == verdict.NodeExists && item.Kept:
+		return "Because of an annotation, a sweep would keep these even after the Node is deleted:"
+	case item.Class == v1alpha1.Stale && item.RequiredArgument != "" && item.NeedsNodeFlag:
+		return "A sweep that names " + item.RequiredArgument + " and this node would remove:"
 	case item.Class == v1alpha1.Stale && item.RequiredArgument != "":
 		return "A sweep that names " + item.RequiredArgument + " would remove:"
 	case item.Message == status.NodeGone:
