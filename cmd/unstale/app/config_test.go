@@ -146,7 +146,6 @@ func TestPlanWithoutConfigWarnsAboutAgents(t *testing.T) {
 	run("plan", "--node="+f.nodes[0]).expect(t, exitOK, "Nothing to remove").expectAbsent(t, warning)
 
 	// Only a sweep that names kured would release its lock.
-	t.Cleanup(func() { deleteAll(t, f.server, daemonSets) })
 	f.server.Apply(t, "", kuredYAML("kured", "kube-system", "holder"))
 	run("plan", "--node=holder").expect(t, exitOK, "Nothing to remove").expectAbsent(t, warning)
 	run("plan", "kured", "--node=holder").expect(t, exitOK, named)

@@ -18,9 +18,9 @@ import (
 
 // TestAllViewsCountAlike gives one cluster, with items of every class, to each command and to an agent in Report mode.
 func TestAllViewsCountAlike(t *testing.T) {
-	f := newFixtureOn(t, emptyServer(t)) // the agent must not see the Nodes of other tests
+	f := newFixtureOn(t, emptyServer(t)) // the scan reads the whole cluster
 	live, deleted, unknown := f.nodes[0], "deleted-1", "unknown-1"
-	f.server.CreateNodes(t, deleted)
+	f.createNodes(deleted)
 
 	// Each node has two entries in status.conditions, and one in status.nodes.
 	shared, perNode, reported := f.installOwnWidgets(), f.installOwnWidgets(), f.installOwnWidgets()

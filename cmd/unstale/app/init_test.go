@@ -72,7 +72,7 @@ func TestDiscoveryOfObjects(t *testing.T) {
 			f := newFixture(t)
 			crd := f.installOwnWidgets()
 			alias := apiserver.Unique("host")
-			f.server.CreateNode(t, apiserver.Unique("node"), map[string]string{"kubernetes.io/hostname": alias})
+			f.createNodeWithHostname(apiserver.Unique("node"), alias)
 			for name, node := range map[string]string{"alias": alias, "live": f.nodes[0], "gone": "gone-1", "kept": "gone-2"} {
 				metadata := fmt.Sprintf("annotations: {unstale.dev/keep: '%t'}, %s", name == "kept", tc.metadata)
 				f.applyWidgetWithMetadata(crd, name, strings.ReplaceAll(metadata, "NODE", node), strings.ReplaceAll(tc.fields, "NODE", node))
@@ -114,7 +114,6 @@ func TestDiscoveryOfConfigMaps(t *testing.T) {
 	for _, c := range all {
 		f.server.Apply(t, c.namespace, fmt.Sprintf("{apiVersion: v1, kind: ConfigMap, metadata: {name: %s, labels: {%s}}}", c.name, c.labels))
 	}
-	t.Cleanup(func() { deleteAll(t, f.server, configMaps) })
 
 	f.run("--exit-code", "-o", "wide").expect(t, exitOK, "configmaps: ConfigMap objects in namespace 123, label node\n    gone-1\n")
 	f.run("why", "gone-1").expect(t, exitOK, "unstale init configmaps")
@@ -263,7 +262,7 @@ func TestDiscoveryAgreesWithPlan(t *testing.T) {
 	f := newFixture(t)
 	long := apiserver.Unique("node") + strings.Repeat("x", 50)
 	hostname := apiserver.Unique("host")
-	f.server.CreateNode(t, long, map[string]string{"kubernetes.io/hostname": hostname})
+	f.createNodeWithHostname(long, hostname)
 	crd := f.installOwnWidgets()
 	names := []string{f.nodes[0], f.nodes[1], long, hostname, long[:45], "192.0.2.1", "gone-1"}
 	f.applyWidget(crd, "shared", "status: {nodes: ["+strings.Join(names, ", ")+"]}")

@@ -16,7 +16,6 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/deploy"
-	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -52,7 +51,6 @@ func TestWarningThatAgentsReleaseALock(t *testing.T) {
 	servesAPI := func(f *fixture) {
 		f.server.Apply(f.T, "default", `{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: kubernetes},
 			addressType: IPv4, endpoints: [{addresses: [10.0.0.9]}]}`)
-		f.Cleanup(func() { deleteAll(f.T, f.server, stuck.APIServerSlice.Resource) })
 	}
 	workload := func(f *fixture) {
 		f.applyLabeled("v1", "Pod", "db-0", "ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: db, uid: u, controller: true}]",

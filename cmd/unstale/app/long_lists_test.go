@@ -24,7 +24,7 @@ func (r result) expectCount(t *testing.T, substring string, want int) result {
 // TestLongPlan has an old backlog in twelve resources. Its warnings must not hide a recent mass deletion, which only the last
 // resource shows, or a second target with the very same warnings.
 func TestLongPlan(t *testing.T) {
-	f := newFixtureOn(t, emptyServer(t)) // the drop depends on all Nodes
+	f := newFixture(t)
 	crd := f.installWidgets()
 	for i := range 12 {
 		names := "gone-a, gone-b, gone-c, gone-d, gone-e" + strings.Repeat(", gone-f", i%2) // the shares differ

@@ -27,6 +27,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/deploy"
+	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -201,8 +202,9 @@ func installOnce(t *testing.T, server *apiserver.Server, manifest string) {
 	}
 }
 
-// emptyServer returns the shared API server for a test that looks at the whole cluster. It deletes all CRDs, and all
-// objects that a scan could report, now and when the test ends. The test must not be parallel.
+// emptyServer returns the shared API server for a test that must run alone, such as one that looks at the whole cluster. It
+// deletes all CRDs, and the built-in objects that tests leave for a scan to find, now and when the test ends. The test must not
+// be parallel.
 func emptyServer(t *testing.T) *apiserver.Server {
 	t.Helper()
 	server := apiserver.Shared(t)
@@ -225,6 +227,8 @@ func emptyServer(t *testing.T) *apiserver.Server {
 			volumeAttachments,
 			{Version: "v1", Resource: "persistentvolumes"},
 			{Version: "v1", Resource: "persistentvolumeclaims"},
+			{Version: "v1", Resource: "configmaps"},
+			stuck.APIServerSlice.Resource,
 			daemonSets,
 			{Group: "apps", Version: "v1", Resource: "deployments"},
 			{Group: "batch", Version: "v1", Resource: "jobs"},
@@ -272,15 +276,27 @@ type fixture struct {
 }
 
 // newFixture marks the test as parallel, and creates a fixture on the shared API server. Its target "nri" has entries
-// for two Nodes and for the deleted nodes gone-a, gone-b and gone-c. The test must sweep only its own namespace or
-// CRDs.
+// for two Nodes and for the deleted nodes gone-a, gone-b and gone-c.
+//
+// Its proxy hides the SweepReports, Nodes, pods and storage of other tests. It recognizes the test's own Nodes, volumes and
+// attachments by a label, so create them with createNodes and applyLabeled. Other resources stay visible, so the test must sweep,
+// and assert on, only its own namespace or CRDs.
 func newFixture(t *testing.T, settings ...string) *fixture {
 	t.Helper()
 	t.Parallel()
-	return newFixtureOn(t, apiserver.Shared(t), settings...)
+	f := newFixtureOn(t, apiserver.Shared(t), settings...)
+	f.proxy.Limit("sweepreports.unstale.dev", metav1.ListOptions{FieldSelector: "metadata.name=" + f.namespace})
+	for _, resource := range []string{"nodes", "persistentvolumes", "volumeattachments.storage.k8s.io"} {
+		f.proxy.Limit(resource, metav1.ListOptions{LabelSelector: "test=" + f.namespace})
+	}
+	for _, resource := range []string{"pods", "persistentvolumeclaims"} {
+		f.proxy.Limit(resource, metav1.ListOptions{FieldSelector: "metadata.namespace=" + f.namespace})
+	}
+	return f
 }
 
-// newFixtureOn creates a fixture on the given server. settings are additional top-level lines of its configuration.
+// newFixtureOn creates a fixture on the given server, with a proxy that hides nothing. settings are additional top-level lines of
+// its configuration.
 func newFixtureOn(t *testing.T, server *apiserver.Server, settings ...string) *fixture {
 	t.Helper()
 	f := &fixture{T: t, server: server, namespace: server.Namespace(t), proxy: server.Proxy(t)}
@@ -288,13 +304,7 @@ func newFixtureOn(t *testing.T, server *apiserver.Server, settings ...string) *f
 
 	f.nodes = []string{apiserver.Unique("node"), apiserver.Unique("node")}
 	slices.Sort(f.nodes) // match the output order: node-10 sorts before node-9
-	// The Nodes outlive the test. A sweep of another test would otherwise see many Nodes disappear, and start a hold.
-	for _, name := range f.nodes {
-		node := &unstructured.Unstructured{Object: map[string]any{"apiVersion": "v1", "kind": "Node", "metadata": map[string]any{"name": name}}}
-		if _, err := server.Dynamic().Resource(apiserver.Nodes).Create(t.Context(), node, metav1.CreateOptions{}); err != nil {
-			t.Fatal(err)
-		}
-	}
+	f.createNodes(f.nodes...)
 
 	installOnce(t, server, apiserver.TopologyAwarePolicyCRD)
 	server.Apply(t, f.namespace, fmt.Sprintf(`
@@ -314,6 +324,20 @@ status:
 	lines := append(slices.Clone(settings), "entries:", f.policyTarget("trusted: true"))
 	f.configure(strings.Join(lines, "\n"))
 	return f
+}
+
+// createNodes creates Nodes that the fixture's proxy lists, and deletes them when the test ends.
+func (f *fixture) createNodes(names ...string) {
+	f.Helper()
+	for _, name := range names {
+		f.server.CreateNode(f.T, name, map[string]string{"test": f.namespace})
+	}
+}
+
+// createNodeWithHostname is like createNodes, for a Node whose hostname label differs from its name.
+func (f *fixture) createNodeWithHostname(name, hostname string) {
+	f.Helper()
+	f.server.CreateNode(f.T, name, map[string]string{"test": f.namespace, "kubernetes.io/hostname": hostname})
 }
 
 // configure writes the fixture's configuration file. The file sets a grace period of one second, names the fixture's
@@ -462,6 +486,13 @@ func (f *fixture) setReport(agentNode string, heartbeatAge time.Duration, target
 		"nodes":             map[string]any{agentNode: map[string]any{"applied": true}},
 		"targets":           append([]any{}, targets...),
 	})
+}
+
+// setReady adds a true Ready condition to the fixture's SweepReport.
+func (f *fixture) setReady() {
+	f.Helper()
+	f.server.PatchStatus(f.T, v1alpha1.SweepReports, "", f.namespace,
+		`{"status": {"conditions": [{"type": "Ready", "status": "True", "reason": "OK", "message": "", "lastTransitionTime": "2026-07-01T12:00:00Z"}]}}`)
 }
 
 // setDeletedNodes lists Nodes in the fixture's SweepReport as deleted the given time ago.

@@ -153,7 +153,7 @@ func TestNodeFlagWithLongNames(t *testing.T) {
 	crd := f.installWidgets()
 	domain := "." + strings.Repeat("x", 70)
 	fits, long, live := strings.Repeat("y", 60), "gone-1"+domain, apiserver.Unique("node")+domain
-	f.server.CreateNodes(t, live)
+	f.createNodes(live)
 	for name, node := range map[string]string{"fits": fits, "cut": long[:63], "live": live[:63]} {
 		f.applyWidgetWithMetadata(crd, name, "labels: {node: "+node+"}", "")
 	}

@@ -154,7 +154,6 @@ var daemonSets = schema.GroupVersionResource{Group: "apps", Version: "v1", Resou
 // TestKuredPresetKeepsPause verifies that a sweep releases a lock only if its holder is known to have been a Node.
 func TestKuredPresetKeepsPause(t *testing.T) {
 	f := newFixtureOn(t, emptyServer(t))
-	t.Cleanup(func() { deleteAll(t, f.server, daemonSets) })
 	config := writeFile(t, strings.Replace(runCLI(t, "presets", "kured").stdout, "gracePeriod: 1h", "gracePeriod: 1s", 1)+"enforce: [kured-lock]\n")
 	for _, test := range []struct {
 		holder   string

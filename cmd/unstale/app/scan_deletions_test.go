@@ -14,7 +14,7 @@ import (
 // TestScanLeadsToFinalizers covers a finalizer with a node's IP, and the record of another cluster's node that waits for a
 // controller that is gone.
 func TestScanLeadsToFinalizers(t *testing.T) {
-	f := newFixtureOn(t, emptyServer(t)) // the Nodes of other tests could affect the exit code
+	f := newFixture(t)
 	f.configure("")
 	crd := f.installOwnWidgets()
 	const shop = "spec: {clusterName: shop}\nstatus: {nodeName: "

@@ -183,7 +183,7 @@ func TestScanStatesNoGuessAsFact(t *testing.T) {
 func TestScanMentions(t *testing.T) {
 	f := newFixture(t)
 	longer := "gone-a-" + f.namespace
-	f.server.CreateNodes(t, longer)
+	f.createNodes(longer)
 	crd := f.installOwnWidgets()
 	f.applyWidgetWithMetadata(crd, "drive", `annotations: {kubectl.kubernetes.io/last-applied-configuration: '{"disk": "gone-a"}'}`,
 		`spec: {disk: gone-a, script: "drain\ngone-c"}`)

@@ -6,7 +6,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	rbacv1 "k8s.io/api/rbac/v1"
@@ -307,21 +306,16 @@ func TestScanIsNotCleanIfTargetFails(t *testing.T) {
 }
 
 // createPool generates the given numbers of live and deleted node names, and creates Nodes for the live ones. The names
-// do not resemble those of any other test.
+// do not resemble those of the fixture's first two Nodes.
 func (f *fixture) createPool(live, deleted int) (liveNames, deletedNames []string) {
-	// Discovery groups Nodes into pools by the separators in their names. A different number of dots in each call keeps
-	// the Nodes of other tests on the shared server out of this pool.
-	prefix := apiserver.Unique("pool") + strings.Repeat(".x", int(poolCount.Add(1)))
+	prefix := apiserver.Unique("pool") + ".x" // discovery compares the separators in names
 	var names []string
 	for i := range live + deleted {
 		names = append(names, fmt.Sprintf("%s-%d", prefix, i))
 	}
-	f.server.CreateNodes(f.T, names[:live]...)
+	f.createNodes(names[:live]...)
 	return names[:live], names[live:]
 }
-
-// poolCount is the number of calls to createPool so far.
-var poolCount atomic.Int32
 
 // TestScanSaysWhatItMisses covers a target that cannot be read, and a selector that excludes its objects.
 func TestScanSaysWhatItMisses(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 // TestStatus follows the output and exit code of the status command as a SweepReport is created, becomes healthy,
 // becomes outdated, and is joined by a second one.
 func TestStatus(t *testing.T) {
-	f := newFixtureOn(t, emptyServer(t)) // the test lists all SweepReports
+	f := newFixtureOn(t, emptyServer(t)) // newFixture's proxy would hide the second SweepReport
 	runStatus := func(args ...string) result {
 		t.Helper()
 		return runCLI(t, append([]string{"status", "--kubeconfig", f.kubeconfig}, args...)...)
@@ -30,11 +30,7 @@ func TestStatus(t *testing.T) {
 
 	// An agent reports. plan finds the report too, and keeps the entry of that agent's deleted Node.
 	f.setReport("gone-a", 0)
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {
-		"conditions": [
-			{"type": "Ready", "status": "True", "reason": "OK", "message": "", "lastTransitionTime": "2026-07-01T12:00:00Z"}
-		]
-	}}`)
+	f.setReady()
 	runStatus("--exit-code").expect(t, exitOK, "Healthy", "Agents: 1")
 	runCLI(t, "plan", "--kubeconfig", f.kubeconfig).withReasons().expect(t, exitOK, "Keep AgentWithoutNode")
 
@@ -130,9 +126,7 @@ func TestStatusAdvisesOnUnreachableAgents(t *testing.T) {
 func TestStatusSuggestsPresetsWithoutTargets(t *testing.T) {
 	f := newFixture(t)
 	f.setReport(f.nodes[0], 0)
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {
-		"conditions": [{"type": "Ready", "status": "True", "reason": "OK", "message": "", "lastTransitionTime": "2026-07-01T12:00:00Z"}]
-	}}`)
+	f.setReady()
 	r := runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "No targets are configured", "unstale presets")
 	runCLI(t, r.suggestions(t)[0]...).expect(t, exitOK, "nri-plugins")
 

@@ -22,20 +22,19 @@ import (
 var volumeAttachments = schema.GroupVersionResource{Group: "storage.k8s.io", Version: "v1", Resource: "volumeattachments"}
 
 // applyStorage creates storage for the deleted nodes lost-1 and lost-2, and similar storage that is still usable. It
-// returns a label selector that matches all of these objects. Tests need the selector because they share the
-// cluster-scoped resources.
+// returns a label selector that matches these objects, but neither the fixture's policy nor the objects of other tests.
 func (f *fixture) applyStorage() (selector string) {
 	live := apiserver.Unique("node")
 	hostname := apiserver.Unique("rack")
-	f.server.CreateNode(f.T, live, map[string]string{"kubernetes.io/hostname": hostname})
+	f.createNodeWithHostname(live, hostname)
 	f.applyAttachments(live)
 	f.applyVolumes(hostname)
 	f.applyClaimsAndPods(live)
 	return "test=" + f.namespace
 }
 
-// applyLabeled applies an object, and labels it so that the selector from applyStorage matches. The last two arguments
-// add metadata fields and top-level fields, in YAML flow style.
+// applyLabeled applies an object, and labels it so that the fixture's proxy lists it and the selector from applyStorage matches.
+// The last two arguments add metadata fields and top-level fields, in YAML flow style.
 func (f *fixture) applyLabeled(apiVersion, kind, name, metadata, fields string) {
 	f.Helper()
 	const format = "{apiVersion: %s, kind: %s, metadata: {name: %s, labels: {test: %s}, %s}, %s}"
@@ -253,7 +252,7 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 `, node))
 	f.run("-n", f.namespace, "-o", "wide").expect(t, exitOK, "SelectedNodeDeleted")
 
-	join := sync.OnceFunc(func() { f.server.CreateNodes(t, node) })
+	join := sync.OnceFunc(func() { f.createNodes(node) })
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if apiserver.Class(r) == "LIST persistentvolumeclaims" {
 			join()

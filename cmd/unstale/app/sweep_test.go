@@ -157,7 +157,7 @@ func TestSweepYesSkipsResourcesOverMaxStale(t *testing.T) {
 // TestSweepYesSkipsAfterMassDeletion verifies that an unattended sweep leaves even small resources alone for an hour
 // after most Nodes were deleted.
 func TestSweepYesSkipsAfterMassDeletion(t *testing.T) {
-	f := newFixtureOn(t, emptyServer(t)) // the share depends on all Nodes
+	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "gone-a", "")
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\nobjects:\n" + f.widgetTarget(crd, "objects", "nodeName: {name: {}}"))

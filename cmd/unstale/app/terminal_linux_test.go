@@ -184,7 +184,7 @@ func TestPromptOverridesMaxStale(t *testing.T) {
 
 // TestUndoPrompt verifies that an interactive undo restores entries only if the user confirms.
 func TestUndoPrompt(t *testing.T) {
-	f := newFixtureOn(t, emptyServer(t)) // the agents of other tests would add a warning
+	f := newFixture(t)
 	file := f.sweepToFile()
 	startInTerminal(t, f.command("undo", file)).waitFor(prompt).send("n\n").wait().expect(t, exitOK, "Nothing was changed")
 	startInTerminal(t, f.command("undo", file)).waitFor(prompt).send(ctrlC).wait().expect(t, exitInterrupted)

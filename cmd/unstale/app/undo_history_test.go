@@ -53,9 +53,7 @@ func TestUndoFromHistory(t *testing.T) {
 	crd := f.installWidgets()
 	f.applyWidget(crd, "gone-a", "spec: {password: confidential}")
 	before := asYAML(t, f.getPolicyObject().Object["status"])
-	// The Nodes that parallel tests delete must not start a hold.
-	f.configure(fmt.Sprintf(`maxStale: 100%%
-gossip: {bindAddress: %s, insecure: true}
+	f.configure(fmt.Sprintf(`gossip: {bindAddress: %s, insecure: true}
 http: {debugAddress: '', metricsAddress: ''}
 entries:
 %s

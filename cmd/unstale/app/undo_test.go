@@ -185,14 +185,11 @@ func TestUndoSurvivesLostResponses(t *testing.T) {
 // TestUndoWarnsOfRunningAgents verifies that the plan has the warning exactly if agents would remove an entry again.
 func TestUndoWarnsOfRunningAgents(t *testing.T) {
 	f := newFixture(t)
-	target := apiserver.Unique("target") // the reports of other tests must not have it
-	f.configure("entries:\n" + strings.Replace(f.policyTarget("trusted: true"), "name: nri", "name: "+target, 1))
 	file := f.sweepToFile()
 	setReport := func(heartbeatAge time.Duration, mode status.Mode) {
-		f.setReport(f.nodes[0], heartbeatAge, v1alpha1.TargetStatus{Name: target, Result: v1alpha1.Result{Mode: mode}},
+		f.setReport(f.nodes[0], heartbeatAge, v1alpha1.TargetStatus{Name: "nri", Result: v1alpha1.Result{Mode: mode}},
 			v1alpha1.TargetStatus{Name: "nfd-features", Result: v1alpha1.Result{Mode: status.Enforce}})
-		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
-			`{"status": {"conditions": [{"type": "Ready", "status": "True", "reason": "OK", "message": "", "lastTransitionTime": "2026-07-01T12:00:00Z"}]}}`)
+		f.setReady()
 	}
 	plan := func(file string) result { return f.run("undo", file, "--dry-run").expect(t, exitOK, "3 to restore") }
 
@@ -201,11 +198,11 @@ func TestUndoWarnsOfRunningAgents(t *testing.T) {
 	setReport(0, status.Report)
 	plan(file).expectAbsent(t, "again")
 	setReport(0, status.Enforce)
-	f.run("undo", file).expect(t, exitUsage, "running agents enforce "+target, "again", "pass --yes")
+	f.run("undo", file).expect(t, exitUsage, "running agents enforce nri", "again", "pass --yes")
 
 	// The Nodes have returned.
 	returned := strings.NewReplacer("gone-a", f.nodes[0]+"-a", "gone-b", f.nodes[0]+"-b", "gone-c", f.nodes[0]+"-c")
-	f.server.CreateNodes(t, strings.Fields(returned.Replace("gone-a gone-b gone-c"))...)
+	f.createNodes(strings.Fields(returned.Replace("gone-a gone-b gone-c"))...)
 	plan(writeFile(t, returned.Replace(framework.ReadFile(t, file)))).expectAbsent(t, "again")
 
 	f.proxy.SetFault(apiserver.On("LIST sweepreports.unstale.dev", apiserver.StatusFault(http.StatusInternalServerError, "", "down")))

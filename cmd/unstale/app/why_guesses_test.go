@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -67,8 +66,6 @@ func TestNoDeletionOfStorageOwners(t *testing.T) {
 	}
 	configMap := func(name, owner string) string {
 		f.applyLabeled("v1", "ConfigMap", name, owner, "")
-		// Its owner reference mentions the lost node, which later scans would find.
-		t.Cleanup(func() { f.server.Delete(t, corev1.SchemeGroupVersion.WithResource("configmaps"), f.namespace, name) })
 		return ownedBy("v1", "ConfigMap", name)
 	}
 	crd := apiserver.CRD{Group: "owners.example.com", ClusterScoped: true}
@@ -177,7 +174,7 @@ func TestNoDeletionOfKindThatNamesVolumes(t *testing.T) {
 
 // TestVolumeNamesDisplaceNoOtherStep has a lost node for each step that must remain.
 func TestVolumeNamesDisplaceNoOtherStep(t *testing.T) {
-	f := newFixtureOn(t, emptyServer(t)) // other tests would scan the volumes
+	f := newFixtureOn(t, emptyServer(t)) // why reads the whole cluster
 	why := func(args ...string) result {
 		f.configure("")
 		return f.run(append([]string{"why"}, args...)...)
@@ -220,7 +217,6 @@ func TestVolumeNamesDisplaceNoOtherStep(t *testing.T) {
 
 	for _, node := range []string{f.nodes[0], "lost-6"} {
 		f.server.Apply(t, f.namespace, "{apiVersion: v1, kind: ConfigMap, metadata: {name: "+node+", labels: {node: "+node+", volume: "+volumeName+"}}}")
-		t.Cleanup(func() { f.server.Delete(t, corev1.SchemeGroupVersion.WithResource("configmaps"), f.namespace, node) })
 	}
 	why("lost-6").expect(t, exitOK, "unstale init configmaps")
 }

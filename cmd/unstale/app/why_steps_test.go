@@ -24,7 +24,7 @@ import (
 // share a cluster, in which each has nodes of its own.
 func TestWhyDuringIncident(t *testing.T) {
 	f := newFixtureOn(t, emptyServer(t))
-	f.server.CreateNodes(t, "well-1", "well-2")
+	f.createNodes("well-1", "well-2")
 	nodeWith := func(metadata, name, ready string, age time.Duration) {
 		f.server.Apply(t, "", fmt.Sprintf(`{apiVersion: v1, kind: Node, metadata: {name: %s, %s}, status: {conditions: [{type: Ready, status: %q, lastTransitionTime: %q}]}}`,
 			name, metadata, ready, time.Now().Add(-age).UTC().Format(time.RFC3339)))
@@ -186,8 +186,7 @@ func TestWhyDuringIncident(t *testing.T) {
 		status := func() result { return runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK) }
 		report := func(age time.Duration, actions ...v1alpha1.UpcomingAction) {
 			f.setReport("well-1", age, v1alpha1.TargetStatus{Name: v1alpha1.RecoveryTarget, Result: v1alpha1.Result{Upcoming: actions}})
-			f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
-				`{"status": {"conditions": [{"type": "Ready", "status": "True", "reason": "OK", "message": "", "lastTransitionTime": "2026-07-01T12:00:00Z"}]}}`)
+			f.setReady()
 		}
 		const advertisement = "node recovery can take these steps"
 		due := metav1.NewTime(time.Now().Add(time.Hour))

@@ -14,7 +14,7 @@ import (
 func TestWhyFindsEveryReference(t *testing.T) {
 	f := newFixture(t)
 	node := apiserver.Unique("deleted")
-	f.server.CreateNodes(t, node+"-gpu")
+	f.createNodes(node + "-gpu")
 	crd := f.installWidgets()
 	f.addKeys(node)
 

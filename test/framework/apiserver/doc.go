@@ -13,8 +13,9 @@
 //		...
 //	}
 //
-// Use Server.Namespace and Unique to avoid name collisions between tests. Tests that list all Nodes must
-// not run in parallel. A test that stops the server or needs other flags or policies gets its own server from Start.
+// Use Server.Namespace and Unique to avoid name collisions between tests. A parallel test must hide the objects of other
+// tests with Proxy.Limit, or assert nothing that depends on them. A test that stops the server or needs other flags or
+// policies gets its own server from Start.
 //
 // There is no controller manager, scheduler or kubelet, so objects are not garbage collected and namespaces never
 // finish terminating. Server.CreatePod binds pods directly, and Server.SetStatus stands in for the kubelet.

@@ -11,9 +11,11 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"net/url"
+	"strings"
 	"sync"
 	"testing"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/rest"
 )
 
@@ -30,6 +32,7 @@ type Proxy struct {
 	mu       sync.Mutex // guards the following fields, and the Requests that they point to
 	closed   bool
 	fault    FaultFunc
+	limits   map[string]metav1.ListOptions   // by request class; see Limit
 	requests []*Request                      // since the last Reset
 	active   map[*Request]context.CancelFunc // requests in flight
 }
@@ -74,6 +77,7 @@ func NewProxy(upstream *rest.Config) (*Proxy, error) {
 	p := &Proxy{
 		url:     "http://" + listener.Addr().String(),
 		forward: newReverseProxy(target, transport),
+		limits:  map[string]metav1.ListOptions{},
 		active:  map[*Request]context.CancelFunc{},
 	}
 	p.server = &http.Server{Handler: p, ErrorLog: discardLog}
@@ -128,6 +132,29 @@ func (p *Proxy) SetFault(fn FaultFunc) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.fault = fn
+}
+
+// Limit adds the label and field selectors of opts to all later lists and watches of a resource, such as "nodes" or
+// "sweepreports.unstale.dev". It lets a parallel test hide the objects of other tests from its client, although a GET by
+// name still finds them. A second call for a resource replaces the first. Proxy.Requests shows the query that the client sent.
+func (p *Proxy) Limit(resource string, opts metav1.ListOptions) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.limits["LIST "+resource], p.limits["WATCH "+resource] = opts, opts
+}
+
+// applyLimit adds the selectors from Limit to those of a request.
+func (p *Proxy) applyLimit(r *http.Request) {
+	p.mu.Lock()
+	opts, ok := p.limits[Class(r)]
+	p.mu.Unlock()
+	if !ok {
+		return
+	}
+	query := r.URL.Query()
+	query.Set("labelSelector", strings.Trim(query.Get("labelSelector")+","+opts.LabelSelector, ","))
+	query.Set("fieldSelector", strings.Trim(query.Get("fieldSelector")+","+opts.FieldSelector, ","))
+	r.URL.RawQuery = query.Encode()
 }
 
 // CutConnections aborts all requests in flight, including watches.
@@ -211,6 +238,7 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case fault.Status != 0:
 		fault.Respond(w)
 	default:
+		p.applyLimit(r)
 		// Restore the consumed body, and pass the fault on to applyResponseFault.
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		r.ContentLength = int64(len(body))
