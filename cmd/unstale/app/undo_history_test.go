@@ -198,7 +198,9 @@ func TestUndoSinceUsage(t *testing.T) {
 // TestUndoSurvivesHostileRemovals verifies that forged, damaged, oversized and highly compressed Removals write nothing outside the
 // targets, and do not hide an intact one. Neither does undo restore old records, or those of another release.
 func TestUndoSurvivesHostileRemovals(t *testing.T) {
-	f := newFixture(t)
+	// The test runs alone, because the API server abandons a patch after 34 seconds, whatever the client's timeout. While the
+	// server is busy with many other tests, the 3 MB that undo sends here can take longer.
+	f := newFixtureOn(t, emptyServer(t))
 	crd := f.installWidgets()
 	f.applyWidget(crd, "gone-a", "spec: {}")
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\nobjects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
