@@ -9,8 +9,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	flag.Parse()
-	// Tests mostly wait for grace periods, so run more of them than there are CPUs.
+	// Tests mostly wait for grace periods, so run more of them than there are CPUs. The command line can override this default.
 	if err := flag.Set("test.parallel", "12"); err != nil {
 		panic(err)
 	}
