@@ -229,13 +229,14 @@ func convertPod(p *corev1.Pod, annotationKeys []string) podip.Pod {
 		SandboxLost:  sandboxStatus == corev1.ConditionFalse,
 		Identity:     podIdentity(p).Bounded(),
 	}
-	if p.Status.StartTime != nil {
+	_, isMirror := p.Annotations[corev1.MirrorPodAnnotationKey]
+	if p.Status.StartTime != nil && !isMirror { // a restart of the kubelet resets the time of a static pod that keeps running
 		pod.Started = p.Status.StartTime.Time
 	}
 	if seconds := p.Spec.TerminationGracePeriodSeconds; seconds != nil {
 		pod.GracePeriod = podip.GracePeriod(*seconds)
 	}
-	if _, isMirror := p.Annotations[corev1.MirrorPodAnnotationKey]; isMirror {
+	if isMirror {
 		pod.GracePeriod += mirrorPodGracePeriod
 	}
 	for _, podIP := range p.Status.PodIPs {

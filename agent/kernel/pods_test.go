@@ -100,10 +100,11 @@ spec: {terminationGracePeriodSeconds: 90}`,
 			want: podip.Pod{Terminating: true, GracePeriod: 90 * time.Second},
 		},
 		{
-			name: "mirror pod",
+			name: "mirror pod has no start time",
 			yaml: `
   annotations: {kubernetes.io/config.mirror: x}
-spec: {terminationGracePeriodSeconds: 30}`,
+spec: {terminationGracePeriodSeconds: 30}
+status: {startTime: "2026-01-02T03:05:05Z"}`,
 			want: podip.Pod{GracePeriod: 30*time.Second + 2*time.Minute}, // extended by mirrorPodGracePeriod
 		},
 		{

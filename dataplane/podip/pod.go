@@ -31,7 +31,7 @@ type Pod struct {
 	PodRef
 	Identity     *Identity // nil if unknown; must be Bounded if the pod is passed to a Tracker
 	Created      time.Time // creationTimestamp, with one-second precision
-	Started      time.Time // status.startTime, with one-second precision; zero if unset
+	Started      time.Time // status.startTime, with one-second precision; zero if unset, and for a mirror pod
 	HostNetwork  bool      // spec.hostNetwork
 	Phase        Phase
 	Terminating  bool          // deletionTimestamp is set
