@@ -20,6 +20,7 @@ import (
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/conntrack"
+	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -181,6 +182,53 @@ func TestKernelConnections(t *testing.T) {
 
 	if err := f.stop(); err != nil {
 		t.Errorf("stop: %v", err)
+	}
+}
+
+// TestKernelWithoutRuntime verifies that an agent without a container runtime keeps the connections of two pods that may
+// still be running: one that was force-deleted, and one that reports a lost sandbox.
+func TestKernelWithoutRuntime(t *testing.T) {
+	if !inNetworkNamespace(t) {
+		return
+	}
+	const forced, lost, first, second = 1, 2, 3, 4 // the last byte of each pod's IP
+	const peer = "192.0.2.1:80"
+	f := newKernelFixture(t)
+	f.endpoint = ""
+	f.options = f.kernelConfig("conntrack", nodeTable)
+	f.server.Apply(t, f.namespace, fmt.Sprintf(`apiVersion: v1
+kind: Pod
+metadata: {name: forced}
+spec: {nodeName: %s, terminationGracePeriodSeconds: 600, containers: [{name: c, image: none}]}
+`, f.name))
+	f.patchStatus("forced", `"phase": "Running", `+containerRunning)
+	f.setPodIP("forced", forced)
+	f.createPod("lost", lost)
+	f.createPod("first", first)
+	f.createPod("second", second)
+	f.start()
+	f.waitForJournal(forced, lost, first, second)
+	connection := map[byte]string{}
+	for _, ip := range []byte{forced, lost, first, second} {
+		addConnection(t, unix.IPPROTO_UDP, f.podAddress(ip, 4000), peer)
+		connection[ip] = "udp " + f.podAddress(ip, 4000) + " > " + peer
+	}
+
+	// deletePod uses no grace period. Each of the two removals takes one grace period of the agent, so the other connections
+	// must outlast two of those.
+	f.deletePod("forced")
+	f.setSandboxReady("lost", "False")
+	f.waitForDecision(conntrack.TargetName, lost, verdict.SandboxLost)
+	f.clearPodIP("first")
+	f.waitForConnections("the first removal", connection[forced], connection[lost], connection[second])
+	f.clearPodIP("second")
+	f.waitForConnections("the second removal", connection[forced], connection[lost])
+
+	// The agent gives the kubelet the pod's termination grace period, and 30s more to kill the containers.
+	const minDelay = 630 * time.Second
+	isPostponed := func(r podip.Release) bool { return r.IP == f.podIP(forced) && r.NotBefore.Sub(r.Since) >= minDelay }
+	if pending := f.pendingReleases(); !slices.ContainsFunc(pending, isPostponed) {
+		t.Errorf("got pending releases %+v, want one that is delayed by at least %s", pending, minDelay)
 	}
 }
 

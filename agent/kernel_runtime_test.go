@@ -16,6 +16,7 @@ import (
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/test/framework/fakeruntime"
 	"github.com/unstale/unstale/test/framework/node"
 )
 
@@ -34,11 +35,8 @@ func newRuntimeFixture(t *testing.T) *runtimeFixture {
 		IPv4: fmt.Sprintf("10.%d.0.0/24", f.subnet),
 		IPv6: fmt.Sprintf("fd00:%d::/64", f.subnet),
 	})
-
-	// Insert the endpoint as the first field of the configuration's kernel section.
-	const kernelSection = "kernel:\n"
-	endpoint := "  runtimeEndpoint: unix://" + containerd.Socket + "\n"
-	f.options = strings.Replace(f.options, kernelSection, kernelSection+endpoint, 1)
+	f.endpoint = "unix://" + containerd.Socket
+	f.options = fastConfig + "\n" + f.kernelConfig(allTargets, nodeTable)
 	return &runtimeFixture{kernelFixture: f, containerd: containerd, sandboxes: map[string]string{}}
 }
 
@@ -83,7 +81,7 @@ func (f *runtimeFixture) waitForLog(message string) {
 
 // TestKernelChecksRuntime verifies that the agent keeps the entry of a released IP in two cases:
 //   - The container runtime still has the pod's sandbox. The agent removes the entry once the sandbox has stopped.
-//   - The runtime is unavailable. The agent removes the entry once the configuration has no runtime endpoint.
+//   - The runtime is unavailable. The agent removes the entry once the configuration names a runtime that works.
 func TestKernelChecksRuntime(t *testing.T) {
 	f := newRuntimeFixture(t)
 	// Each pod is named for the way it releases its IP. "forced" is force-deleted, and "cleared" loses the IP in a
@@ -123,7 +121,14 @@ func TestKernelChecksRuntime(t *testing.T) {
 	f.waitForDecision(nodeTable.name, lastIP, verdict.Unconfirmed)
 	f.expectEntries(nodeTable.name, lastIP)
 
-	// Removals resume with a configuration that has no runtime endpoint.
+	// Dropping the endpoint is no way out: the file is then invalid, which pauses the agent.
+	f.endpoint = ""
+	f.options = fastConfig + "\n" + f.kernelConfig(allTargets, nodeTable)
+	f.writeConfig()
+	f.waitFor("the pause", func() bool { return f.agent.config.Load().Paused })
+	f.expectEntries(nodeTable.name, lastIP)
+
+	f.endpoint = fakeruntime.New(t, f.server.Config(), f.name).Endpoint
 	f.options = fastConfig + "\n" + f.kernelConfig(allTargets, nodeTable)
 	f.writeConfig()
 	f.waitForEntries(nodeTable.name) // empty

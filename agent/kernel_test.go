@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
+	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
@@ -28,6 +29,7 @@ import (
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/framework/fakeruntime"
 )
 
 // kernelFixture runs one agent with real BPF maps that hold the IPs of its pods. Its methods identify a pod IP by its last
@@ -37,7 +39,8 @@ type kernelFixture struct {
 	*testAgent
 	pinDir   string
 	stateDir string
-	subnet   byte // second byte of the pod IPs
+	endpoint string // of the container runtime, for kernelConfig
+	subnet   byte   // second byte of the pod IPs
 	maps     map[string]*ebpf.Map
 	markers  byte // number of marker pods created by waitForSync
 }
@@ -68,8 +71,10 @@ func newKernelFixture(t *testing.T, tables ...kernelTable) *kernelFixture {
 	for _, table := range tables {
 		f.createMap(table.name)
 	}
+	node := base.createNode()
+	f.endpoint = fakeruntime.New(t, base.server.Config(), node).Endpoint
 	base.options = fastConfig + "\n" + f.kernelConfig(allTargets, tables...)
-	f.testAgent = base.newAgent(base.createNode())
+	f.testAgent = base.newAgent(node)
 	base.createWidget("shared", f.name)
 	return f
 }
@@ -99,7 +104,7 @@ const (
 func (f *kernelFixture) kernelConfig(enforce string, tables ...kernelTable) string {
 	// This describes the maps of createMap, whose whole key is an IPv4 address.
 	const layout = "expect: {type: Hash, keySize: 4}, ipFields: [{offset: 0, size: 4}], writer: PerSandbox"
-	text := fmt.Sprintf("enforce: [%s]\nkernel:\n  gracePeriod: 1s\n  stateDir: %s\n  bpfMaps:\n", enforce, f.stateDir)
+	text := fmt.Sprintf("enforce: [%s]\nkernel:\n  gracePeriod: 1s\n  stateDir: %s\n  runtimeEndpoint: %q\n  bpfMaps:\n", enforce, f.stateDir, f.endpoint)
 	for _, table := range tables {
 		pinPath := filepath.Join(f.pinDir, table.name)
 		text += fmt.Sprintf("  - {name: %s, pinPath: %s, %s, %s}\n", table.name, pinPath, layout, table.options)
@@ -382,20 +387,6 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	}
 }
 
-// TestKernelSandboxLost verifies that without a container runtime, a lost sandbox is only reported.
-func TestKernelSandboxLost(t *testing.T) {
-	const lostIP = 1 // the last byte of the IP
-	f := newKernelFixture(t)
-	f.addEntries(lostIP)
-	f.createPod("lost", lostIP)
-	f.start()
-	f.waitForJournal(lostIP)
-
-	f.setSandboxReady("lost", "False")
-	f.waitForDecision(nodeTable.name, lostIP, verdict.SandboxLost)
-	f.expectEntries(nodeTable.name, lostIP)
-}
-
 // TestKernelIPReuse verifies that the agent keeps the entry of a released IP if another pod has that IP. The order of
 // the pod updates must not matter. A new pod on the host network is the exception: such a pod does not protect the
 // entry.
@@ -499,36 +490,6 @@ func TestKernelJournal(t *testing.T) {
 			t.Errorf("the corrupt journal was not quarantined: %v", err)
 		}
 	})
-}
-
-// TestKernelForceDelete verifies that the entry of a force-deleted pod is kept while its containers may be running.
-func TestKernelForceDelete(t *testing.T) {
-	const ip = 1 // the last byte of the IP
-	f := newKernelFixture(t)
-	f.addEntries(ip)
-	f.server.Apply(t, f.namespace, fmt.Sprintf(`apiVersion: v1
-kind: Pod
-metadata: {name: forced}
-spec: {nodeName: %s, terminationGracePeriodSeconds: 600, containers: [{name: c, image: none}]}
-`, f.name))
-	f.patchStatus("forced", `"phase": "Running", `+containerRunning)
-	f.setPodIP("forced", ip)
-	f.start()
-	f.waitForJournal(ip)
-
-	// Force-delete the pod while its container is running: deletePod uses no grace period. Each waitForSync takes one
-	// grace period of the agent, so the entry must outlast two of those.
-	f.deletePod("forced")
-	f.waitForSync(nodeTable.name)
-	f.waitForSync(nodeTable.name)
-	f.expectEntries(nodeTable.name, ip)
-
-	// The agent gives the kubelet the pod's termination grace period, and 30s more to kill the containers.
-	const minDelay = 630 * time.Second
-	isPostponed := func(r podip.Release) bool { return r.IP == f.podIP(ip) && r.NotBefore.Sub(r.Since) >= minDelay }
-	if pending := f.pendingReleases(); !slices.ContainsFunc(pending, isPostponed) {
-		t.Errorf("got pending releases %+v, want one that is delayed by at least %s", pending, minDelay)
-	}
 }
 
 // pendingReleases returns the IPs that pods have released, and whose cleanup the agent has not completed yet.
@@ -693,4 +654,17 @@ func TestKernelEnforceModeIsReported(t *testing.T) {
 			t.Errorf("%s has the mode %s", target.Target, target.Mode)
 		}
 	}
+}
+
+// TestKernelEnforcedTableIsMissing verifies that the SweepReport names an enforced table that does not exist, but stays Ready.
+func TestKernelEnforcedTableIsMissing(t *testing.T) {
+	f := newKernelFixture(t)
+	f.options = f.kernelConfig("node, absent", nodeTable, kernelTable{name: "absent", options: "scope: Node"})
+	f.createReport()
+	f.start()
+
+	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool {
+		state, message := s.State(time.Now())
+		return meta.IsStatusConditionTrue(s.Conditions, v1alpha1.ConditionReady) && state == v1alpha1.Partial && strings.HasSuffix(message, "so check them: absent")
+	})
 }

@@ -44,6 +44,7 @@ func (s kernelTargetSummary) enforced() kernelTargetSummary {
 // TestKernelTargetsOnLinux verifies which tables become targets on Linux, and in which mode.
 func TestKernelTargetsOnLinux(t *testing.T) {
 	const customTables = `
+  runtimeEndpoint: /run/cri.sock
   ipsets: [{name: sets, namePattern: x, types: ["hash:ip"], scope: Node, writer: PerSandbox}]
   bpfMaps: [{name: maps, pinPath: /x, ipFields: [{size: 4}], scope: Cluster, writer: PerSandbox}]
 `

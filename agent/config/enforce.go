@@ -108,20 +108,39 @@ func validateEnforcedLocks(cfg *Config) field.ErrorList {
 		}
 	}
 
+	return rejectEnforced(cfg, locks, "agents may not release a lock (%s) while nodeRecovery deletes Nodes with confirm: Label. "+
+		"If a bad update broke the lock's holder, the agents would delete its Node and release the lock, and the update could break the next node. "+
+		"Either remove nodeRecovery.prune, or %s, and release the lock by hand when needed")
+}
+
+// validateEnforcedTables requires a container runtime if enforce covers an ipset or a BPF map. A kubelet reports a pod's IP only
+// after it has pulled the images, and nothing writes that pod's entries a second time. The other tables need no runtime, because
+// a connection has a start time, and an HNS endpoint shows that a sandbox has the IP. As for locks, a pause makes no difference.
+func validateEnforcedTables(cfg *Config) field.ErrorList {
+	if cfg.Kernel == nil || cfg.Kernel.RuntimeEndpoint != "" {
+		return nil
+	}
+	tables := sets.New(cfg.Kernel.IPSetAndMapNames()...)
+	return rejectEnforced(cfg, tables, "agents may not scrub an ipset or a BPF map (%s) without the container runtime. "+
+		"While a pod's image is pulled, only the runtime knows that the pod has reused an IP, so the agents could remove that pod's entries. "+
+		"Either set kernel.runtimeEndpoint to the runtime's socket, such as unix:///run/containerd/containerd.sock, or %s")
+}
+
+// rejectEnforced returns an error for each name in enforce that covers any of the forbidden targets. The format of the error
+// takes two strings: those targets, and the edit of enforce that leaves them out.
+func rejectEnforced(cfg *Config, forbidden sets.Set[string], format string) field.ErrorList {
 	var allErrs field.ErrorList
 	choices := cfg.enforceChoices()
 	for i, name := range cfg.Enforce {
-		covered := choices[name].Intersection(locks)
+		covered := choices[name].Intersection(forbidden)
 		if covered.Len() == 0 {
 			continue
 		}
 		edit := fmt.Sprintf("remove %q from enforce", name)
 		if !covered.Equal(choices[name]) {
-			edit = fmt.Sprintf("replace %q with the names of the targets that are not locks,", name)
+			edit = fmt.Sprintf("replace %q in enforce with the other targets that it covers", name)
 		}
-		detail := fmt.Sprintf("agents may not release a lock (%s) while nodeRecovery deletes Nodes with confirm: Label. "+
-			"If a bad update broke the lock's holder, the agents would delete its Node and release the lock, and the update could break the next node. "+
-			"Either remove nodeRecovery.prune, or %s and release the lock by hand when needed", strings.Join(sets.List(covered), ", "), edit)
+		detail := fmt.Sprintf(format, strings.Join(sets.List(covered), ", "), edit)
 		allErrs = append(allErrs, field.Invalid(field.NewPath("enforce").Index(i), name, detail))
 	}
 	return allErrs

@@ -142,16 +142,49 @@ func TestLockBesideNodeRecovery(t *testing.T) {
 		"lock with reportOnly":    {body: "enforce: ['*', nodeRecovery]\nentries: [{name: own, lock: true, reportOnly: true, " + entry + "}]" + prune},
 		"wildcard without a lock": {body: "enforce: ['*', nodeRecovery]\npresets: [nfd]" + prune},
 	} {
-		t.Run(name, func(t *testing.T) {
-			_, err := Parse([]byte(header + tc.body))
-			if isValid := len(tc.want) == 0; (err == nil) != isValid {
-				t.Fatalf("got the error %v, want a valid file: %t", err, isValid)
-			}
-			for _, want := range tc.want {
-				if !strings.Contains(err.Error(), want) {
-					t.Errorf("want %q in the error: %v", want, err)
-				}
-			}
-		})
+		t.Run(name, func(t *testing.T) { expectParseResult(t, tc.body, tc.want) })
+	}
+}
+
+func TestEnforcedTablesNeedRuntime(t *testing.T) {
+	const (
+		set    = `ipsets: [{name: members, namePattern: x, types: ["hash:ip"], scope: Node, writer: PerSandbox}]`
+		bpfMap = "bpfMaps: [{name: endpoints, pinPath: /x, ipFields: [{size: 4}], scope: Node, writer: PerSandbox}]"
+		tables = "\nkernel: {" + set + ", " + bpfMap + "}"
+		npm    = "\npresets: [azure-npm, nfd]"
+	)
+	for name, tc := range map[string]struct {
+		body string
+		want []string // parts of the error, or none if the file is valid
+	}{
+		"ipset": {
+			body: "enforce: [conntrack, members]" + tables,
+			want: []string{`enforce[1]: Invalid value: "members"`, "(members)", "image is pulled", "set kernel.runtimeEndpoint", `remove "members" from enforce`},
+		},
+		"BPF map":           {body: "enforce: [endpoints]" + tables, want: []string{"(endpoints)"}},
+		"preset":            {body: "enforce: [azure-npm]" + npm, want: []string{"(npm-pods)", `remove "azure-npm"`}},
+		"table of a preset": {body: "enforce: [npm-pods]" + npm, want: []string{`remove "npm-pods"`}},
+		"wildcard":          {body: "enforce: ['*']" + npm + tables, want: []string{"(endpoints, members, npm-pods)", `replace "*"`}},
+		"paused":            {body: "enforce: [members]\npaused: true" + tables, want: []string{"(members)"}},
+
+		"with a runtime":           {body: "enforce: ['*']" + npm + "\nkernel: {runtimeEndpoint: /run/cri.sock, " + set + ", " + bpfMap + "}"},
+		"tables only report":       {body: "enforce: [nfd, conntrack, service-backends, hns, hns-sets]" + npm + tables},
+		"only the built-in tables": {body: "enforce: ['*']\nkernel: {}"},
+	} {
+		t.Run(name, func(t *testing.T) { expectParseResult(t, tc.body, tc.want) })
+	}
+}
+
+// expectParseResult checks that a file is valid if there are no parts, and otherwise that its error has all of them.
+func expectParseResult(t *testing.T, body string, parts []string) {
+	t.Helper()
+	_, err := Parse([]byte(header + body))
+	if isValid := len(parts) == 0; (err == nil) != isValid {
+		t.Fatalf("got the error %v, want a valid file: %t", err, isValid)
+	}
+	for _, part := range parts {
+		if !strings.Contains(err.Error(), part) {
+			t.Errorf("want %q in the error: %v", part, err)
+		}
 	}
 }

@@ -68,7 +68,7 @@ func Parse(data []byte) (*Config, error) {
 		return nil, joinErrorLines(strings.Split(err.Error(), "\n"))
 	}
 	if cfg != nil {
-		errs = slices.Concat(validateConfig(cfg), addPresets(cfg), validateEnforce(cfg), validateEnforcedLocks(cfg))
+		errs = slices.Concat(validateConfig(cfg), addPresets(cfg), validateEnforce(cfg), validateEnforcedLocks(cfg), validateEnforcedTables(cfg))
 		if len(errs) == 0 {
 			return cfg, nil
 		}

@@ -63,7 +63,7 @@ func runPreset(t *testing.T, preset, pinPath string, spec ebpf.MapSpec, test fun
 				t.Fatal(err)
 			}
 
-			const body = "presets: [%[1]s]\nenforce: [%[1]s]\npaused: %t\nkernel: {conntrack: {enabled: false}}"
+			const body = "presets: [%[1]s]\nenforce: [%[1]s]\npaused: %t\nkernel: {runtimeEndpoint: /unused, conntrack: {enabled: false}}"
 			cfg := mustParse(t, fmt.Sprintf(body, preset, mode == status.Report))
 			kernel := cfg.Kernel
 			for i := range kernel.BPFMaps {

@@ -109,7 +109,7 @@ func overallState(
 		causes.AddMessage(v1alpha1.Partial, "node recovery is paused until the annotation "+v1alpha1.PausedAnnotation+" is removed from the SweepReport")
 	}
 	if names := findUninstalled(s, in); len(names) > 0 {
-		causes.AddMessage(v1alpha1.Partial, "nothing is installed for these names in enforce, so correct or remove them: "+phrase.List(names, maxListedNames))
+		causes.AddMessage(v1alpha1.Partial, "an agent found nothing to work on for these names in enforce, so check them: "+phrase.List(names, maxListedNames))
 	}
 
 	// Agents that are still starting only delay the first Ready. After that, they are part of churn.

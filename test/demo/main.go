@@ -27,6 +27,7 @@ import (
 
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/framework/fakeruntime"
 )
 
 // gracePeriod replaces the default of one minute for the state of deleted nodes, because three steps wait for it in turn.
@@ -61,6 +62,7 @@ type demo struct {
 	dir     string // temporary directory for configuration files and logs
 	cluster *cluster
 	network *network
+	runtime *fakeruntime.Runtime // of kernelNode
 	cli     *cli
 	agents  *fleet
 	monitor *safetyMonitor // runs from showFirstSweep to showNodeFailure
@@ -82,7 +84,7 @@ func run(ctx context.Context, binary, screenshot string, keep bool) (err error) 
 
 	start := time.Now()
 	fmt.Println("This demo runs real unstale agents against a local kube-apiserver, and takes about two minutes.")
-	fmt.Println("The demo plays the part of the kubelets and of other products. Each ✓ is a check that has passed.")
+	fmt.Println("The demo plays the kubelets, the container runtime and other products. Each ✓ is a check that has passed.")
 	server, err := apiserver.Launch()
 	if err != nil {
 		return err
@@ -104,6 +106,11 @@ func run(ctx context.Context, binary, screenshot string, keep bool) (err error) 
 		return err
 	}
 	defer os.RemoveAll(dir)
+	runtime, err := fakeruntime.Start(server.Config(), kernelNode)
+	if err != nil {
+		return fmt.Errorf("play the container runtime: %w", err)
+	}
+	defer runtime.Close()
 
 	// An agent that exits interrupts the current step, and its error replaces that of the step.
 	signalCtx := ctx
@@ -118,6 +125,7 @@ func run(ctx context.Context, binary, screenshot string, keep bool) (err error) 
 		dir:     dir,
 		cluster: &cluster{server: server, client: server.Dynamic()},
 		network: newNetwork(server.Config().Host),
+		runtime: runtime,
 		cli:     &cli{binary: binary, kubeconfig: server.Kubeconfig, dir: dir},
 		agents:  &fleet{binary: binary, kubeconfig: server.Kubeconfig, dir: dir, running: map[string]*agentProcess{}, abort: abort},
 	}

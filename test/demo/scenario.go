@@ -88,7 +88,7 @@ func (d *demo) startAgentsOn(ctx context.Context, nodes []string) error {
 	for _, node := range nodes {
 		presets, kernelConfig, role := "nri-plugins", "", "agent"
 		if node == kernelNode && d.network.isPrivate() { // never touch the tables of the host
-			kernelConfig = fmt.Sprintf("kernel: {nodeLocalIPs: true, stateDir: %q}\n", filepath.Join(d.dir, "state"))
+			kernelConfig = fmt.Sprintf("kernel: {nodeLocalIPs: true, stateDir: %q, runtimeEndpoint: %q}\n", filepath.Join(d.dir, "state"), d.runtime.Endpoint)
 			presets += ", azure-npm"
 			if d.network.bpfErr == nil { // otherwise, /sys/fs/bpf can be the host's
 				presets += ", aws-network-policy"

@@ -248,7 +248,13 @@ func (m *machine) inPod(t testing.TB, pod string, fn func() error) error {
 	if err != nil {
 		t.Fatal(err)
 	}
-	namespace, err := os.Open(filepath.Join("/proc", m.containerd.PID(), "root/proc", string(pid), "ns/net"))
+	return inNetwork(t, filepath.Join("/proc", m.containerd.PID(), "root/proc", string(pid)), fn)
+}
+
+// inNetwork calls fn in the network namespace of the process that has the given directory in /proc.
+func inNetwork(t testing.TB, process string, fn func() error) error {
+	t.Helper()
+	namespace, err := os.Open(filepath.Join(process, "ns/net"))
 	if err != nil {
 		t.Fatal(err)
 	}

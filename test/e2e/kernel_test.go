@@ -6,10 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"net/netip"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cilium/ebpf"
@@ -230,4 +233,91 @@ func TestSandboxLoss(t *testing.T) {
 		t.Errorf("the second pod's IP is only in the tables %q, want all", got)
 	}
 	c.kubectl(t, "delete", "pod", "second")
+}
+
+// signalAgent sends a signal to the agent on the machine.
+func (m *machine) signalAgent(t testing.TB, signal string) {
+	t.Helper()
+	running := strings.Fields(runCommand(t, m.containerd.Ctr("tasks", "list", "--quiet")))
+	agents := strings.Fields(runCommand(t, m.containerd.Ctr("containers", "list", "--quiet", `labels."io.kubernetes.container.name"==unstale`)))
+	i := slices.IndexFunc(agents, func(id string) bool { return slices.Contains(running, id) })
+	if i < 0 {
+		t.Fatalf("no agent runs on %s", m.name())
+	}
+	runCommand(t, m.containerd.Ctr("tasks", "kill", "--signal", signal, agents[i]))
+}
+
+// serveEndlessImage starts a registry on the machine that never finishes sending a manifest. It returns the name of an image
+// there, a flag that is set once a pull waits, and a function that makes the pull fail.
+func (m *machine) serveEndlessImage(t testing.TB) (image string, isPulled *atomic.Bool, stop func()) {
+	t.Helper()
+	var listener net.Listener
+	err := inNetwork(t, filepath.Join("/proc", m.containerd.PID()), func() (err error) {
+		listener, err = net.Listen("tcp4", "127.0.0.1:0")
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	isPulled = &atomic.Bool{}
+	registry := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/vnd.oci.image.manifest.v1+json")
+		w.Header().Set("Content-Length", "100")
+		w.Header().Set("Docker-Content-Digest", "sha256:"+strings.Repeat("0", 64))
+		if r.Method == http.MethodGet {
+			w.(http.Flusher).Flush()
+			isPulled.Store(true)
+			<-r.Context().Done()
+		}
+	})}
+	go registry.Serve(listener)
+	stop = func() { registry.Close() }
+	t.Cleanup(stop)
+	return listener.Addr().String() + "/endless:1", isPulled, stop
+}
+
+// TestIPReuseDuringImagePull ends two pods, and gives the IP of one to a pod that waits for its image. The kubelet does not report
+// that IP yet, so only the container runtime shows that its entries must stay. Those of the other IP must go.
+func TestIPReuseDuringImagePull(t *testing.T) {
+	c := useCluster(t)
+	m := c.machines[1]
+	c.kubectl(t, "patch", "node", m.name(), "--patch", fmt.Sprintf(`{"spec": {"podCIDR": %q}}`, m.podCIDR()))
+	kernelTables := newTables(t, m)
+	image, isPulled, stopRegistry := m.serveEndlessImage(t)
+	reusedIP, unusedIP := m.runPod(t, "old-1"), m.runPod(t, "old-2")
+	kernelTables.add(t, reusedIP)
+	kernelTables.add(t, unusedIP)
+
+	// The agent is suspended while the IP changes hands, so that the grace period cannot end first on a slow machine.
+	m.signalAgent(t, "SIGSTOP")
+	resumeAgent := sync.OnceFunc(func() { m.signalAgent(t, "SIGCONT") })
+	defer resumeAgent()
+	c.kubectl(t, "delete", "pod", "old-1")
+	c.kubectl(t, "delete", "pod", "old-2")
+	if err := m.containerd.ResetIPAllocator(); err != nil {
+		t.Fatal(err)
+	}
+	m.Apply(t, "default", fmt.Sprintf("{apiVersion: v1, kind: Pod, metadata: {name: next}, spec: {nodeName: %s, containers: [{name: main, image: %q}]}}", m.name(), image))
+	waitFor(t, "the pull of the next pod's image", func() error {
+		if !isPulled.Load() {
+			return errors.New("the registry has had no request")
+		}
+		return nil
+	})
+	// A host route would protect the entries too, but a pod on a bridge has none. This fails if the pod got another IP.
+	runCommand(t, m.containerd.Command("ip", "route", "delete", reusedIP.String()))
+	resumeAgent()
+
+	kernelTables.waitForRemoval(t, "the entries of the unused IP to be removed", unusedIP)
+	c.waitForFinding(t, reusedIP.String(), verdict.Keep, verdict.SandboxExists)
+	if got := kernelTables.tablesWith(t, reusedIP); !slices.Equal(got, []string{"members", "endpoints"}) {
+		t.Errorf("the next pod's IP is only in the tables %q, want all", got)
+	}
+	if ip := c.kubectl(t, "get", "pod", "next", "--output=jsonpath={.status.podIP}"); ip != "" {
+		t.Errorf("the kubelet has reported the IP %s, so the test does not depend on the runtime", ip)
+	}
+
+	stopRegistry()
+	c.kubectl(t, "delete", "pod", "next")
+	waitFor(t, "the agent to rejoin the others", func() error { return m.checkMemberCount(machineCount) })
 }

@@ -68,11 +68,13 @@ func presetConfig(names ...string) (*config.Config, error) {
 	}
 
 	// Parse a real document, so that the presets are expanded, defaulted and validated like those in a file.
-	const document = `{apiVersion: %s, kind: %s, enforce: ["*"], presets: [%s]}`
+	const document = `{apiVersion: %s, kind: %s, presets: [%s]}`
 	cfg, err := config.Parse(fmt.Appendf(nil, document, config.APIVersion, config.Kind, strings.Join(sets.List(sets.New(names...)), ", ")))
 	if err != nil {
 		return nil, err
 	}
+	// In the document, this would require a container runtime for the presets' kernel tables, which the CLI never changes.
+	cfg.Enforce = []string{"*"}
 
 	for _, targets := range [][]status.Target{cfg.Entries, cfg.Objects} {
 		for i := range targets {

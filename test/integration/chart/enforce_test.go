@@ -163,7 +163,7 @@ func TestChartAndAgentAgree(t *testing.T) {
 			rejected: []string{"nfd", "conntrack", "hns-sets", "nodeRecovery", "''"},
 		},
 		"every preset": {
-			targets:  "presets: [" + strings.Join(allPresetNames(), ", ") + "], nodeRecovery: {}",
+			targets:  "presets: [" + strings.Join(allPresetNames(), ", ") + "], nodeRecovery: {}, kernel: {runtimeEndpoint: /run/a}",
 			accepted: []string{"", "'*'", "'*', nodeRecovery, hns-sets", "nfd", "nri-plugins", "kubernetes, azure-npm, aws-network-policy", "kured, kured-lock, kured"},
 			rejected: []string{"longhorn", "longhorn-nodes", "nri-balloons-of-node", "host-local", "'nri-*'", "Kured"},
 		},
@@ -186,12 +186,12 @@ func TestChartAndAgentAgree(t *testing.T) {
 			rejected: []string{"conntrack", "service-backends"},
 		},
 		"hns disabled": {
-			targets:  "presets: [aws-network-policy], kernel: {hns: {enabled: false}}",
+			targets:  "presets: [aws-network-policy], kernel: {runtimeEndpoint: /run/a, hns: {enabled: false}}",
 			accepted: []string{"'*'"},
 			rejected: []string{"hns", "hns-sets"},
 		},
 		"paused": {
-			targets:  "paused: true, presets: [nfd, azure-npm], nodeRecovery: {}",
+			targets:  "paused: true, presets: [nfd, azure-npm], nodeRecovery: {}, kernel: {runtimeEndpoint: /run/a}",
 			accepted: []string{"", "'*', nodeRecovery, hns-sets"},
 			rejected: []string{"kured"},
 		},

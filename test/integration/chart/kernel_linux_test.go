@@ -13,6 +13,7 @@ import (
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/framework/fakeruntime"
 )
 
 // TestKernelTables verifies that the chart's RBAC rules let an agent watch its pods, look up the owner of an IP, and
@@ -29,16 +30,17 @@ func TestKernelTables(t *testing.T) {
 	if err := ipMap.Pin(pin); err != nil {
 		t.Fatal(err)
 	}
-	c := installChart(t, apiserver.Start(t), testValues(basePresets, fmt.Sprintf(`
+	server, node := apiserver.Start(t), apiserver.Unique("kernel")
+	c := installChart(t, server, testValues(basePresets, fmt.Sprintf(`
   kernel:
     gracePeriod: 1s
     stateDir: %s
+    runtimeEndpoint: %s
     bpfMaps: [{name: addresses, pinPath: %s, expect: {type: Hash, keySize: 4}, ipFields: [{offset: 0, size: 4}], scope: Cluster, writer: PerSandbox}]
     conntrack: {enabled: false}
-`, stateDir, pin)))
+`, stateDir, fakeruntime.New(t, server.Config(), node).Endpoint, pin)))
 
 	// Start two pods with the IPs 10.95.0.0 and 10.95.0.1. Each has an entry in the map.
-	node := apiserver.Unique("kernel")
 	namespace := c.Namespace(t)
 	c.Apply(t, "", fmt.Sprintf("{apiVersion: v1, kind: Node, metadata: {name: %s}, spec: {podCIDRs: [10.95.0.0/24]}}", node))
 	pods := []string{"releases-ip", "keeps-ip"}

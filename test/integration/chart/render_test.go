@@ -202,6 +202,7 @@ const allTargetKindsConfig = `
 
 // TestRBAC verifies that the chart grants exactly the permissions that the Go code requires for each configuration.
 func TestRBAC(t *testing.T) {
+	const runtime = "  kernel: {runtimeEndpoint: /run/a}\n"
 	tests := []struct {
 		name   string
 		values string // continues the config value
@@ -210,12 +211,12 @@ func TestRBAC(t *testing.T) {
 		windows bool
 	}{
 		{name: "none", values: "  presets: []\n"},
-		{name: "every preset", some: "nfd, kured-lock", values: "  presets: [" + strings.Join(allPresetNames(), ", ") + "]\n"},
+		{name: "every preset", some: "nfd, kured-lock", values: runtime + "  presets: [" + strings.Join(allPresetNames(), ", ") + "]\n"},
 		{name: "all target kinds", some: "nri-plugins, owned, conntrack", values: "  presets: [nri-plugins, kubernetes]\n" + allTargetKindsConfig},
 		{name: "taint only", values: "  presets: []\n  nodeRecovery: {taint: {after: 60s}, clusterAPI: {kubeconfig: /etc/capi}}\n"},
 		{name: "target shapes", some: "deployment-status, by-field", values: "  presets: []\n  entries:" + shapeTargets},
 		{name: "no recovery action", values: "  presets: []\n  nodeRecovery: {}\n"},
-		{name: "windows", values: "  presets: [azure-npm]\nwindows: {enabled: true}\n", windows: true},
+		{name: "windows", values: runtime + "  presets: [azure-npm]\nwindows: {enabled: true}\n", windows: true},
 	}
 	for _, test := range tests {
 		all := "enforce: ['*']"

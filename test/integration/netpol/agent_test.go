@@ -25,6 +25,7 @@ import (
 
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/framework/fakeruntime"
 )
 
 // Each agent has its own network namespace, so all use the default ports.
@@ -48,6 +49,7 @@ type agent struct {
 	node       *node
 	configFile string
 	stateDir   string
+	endpoint   string // of the container runtime
 	tables     string // further fields of the kernel section
 	log        *os.File
 	client     *http.Client
@@ -76,6 +78,7 @@ func startAgent(n *node, m mode, preset string) *agent {
 		node:       n,
 		configFile: filepath.Join(dir, "config.yaml"),
 		stateDir:   filepath.Join(dir, "state"),
+		endpoint:   fakeruntime.New(t, n.api.Config(), n.name).Endpoint,
 		log:        log,
 		client:     &http.Client{Transport: &http.Transport{DialContext: dialFromNode}, Timeout: ioTimeout},
 	}
@@ -87,7 +90,8 @@ func startAgent(n *node, m mode, preset string) *agent {
 }
 
 // writeConfig atomically replaces the configuration file. preset is a comma-separated list, and may be empty. The file
-// has a kernel section, unless m is noKernelSection, and ends with the given lines.
+// has a kernel section, unless m is noKernelSection, and ends with the given lines. Only ipsets and BPF maps require a
+// container runtime, so the tests of conntrack run without one.
 func (a *agent) writeConfig(m mode, preset string, lines ...string) {
 	a.t.Helper()
 	enforced, kernel := string(m), ""
@@ -97,8 +101,12 @@ func (a *agent) writeConfig(m mode, preset string, lines ...string) {
 	case enforce, noKernelSection:
 		enforced = `"*"`
 	}
+	endpoint := ""
+	if preset != "" || a.tables != "" {
+		endpoint = a.endpoint
+	}
 	if m != noKernelSection {
-		kernel = fmt.Sprintf("kernel: {gracePeriod: 1s, stateDir: %q, %s}", a.stateDir, a.tables)
+		kernel = fmt.Sprintf("kernel: {gracePeriod: 1s, stateDir: %q, runtimeEndpoint: %q, %s}", a.stateDir, endpoint, a.tables)
 	}
 	content := fmt.Appendf(nil, configTemplate, enforced, preset, kernel)
 	content = append(content, strings.Join(lines, "\n")...)

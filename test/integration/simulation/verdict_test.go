@@ -25,8 +25,8 @@ import (
 
 const recoveryConfig = "nodeRecovery: {confirm: Label, taint: {after: 10m}}"
 
-// kernelConfig configures one kernel table, which no machine has. Checking that needs no privileges, and is a success
-// unless the table is enforced.
+// kernelConfig configures one kernel table, which no machine has. Checking that needs no privileges, and is a success,
+// because the table only reports.
 func kernelConfig(stateDir string, fields ...string) string {
 	const table = "{name: pods, writer: PerSandbox, scope: Node, pinPath: /nonexistent/pods, expect: {type: Hash, keySize: 4}, ipFields: [{offset: 0, size: 4}]}"
 	return fmt.Sprintf("kernel: {stateDir: %q, conntrack: {enabled: false}, bpfMaps: [%s], %s}\n", stateDir, table, strings.Join(fields, ", "))
@@ -210,11 +210,7 @@ func TestVerdict(t *testing.T) {
 		},
 		"an enforced resource does not exist": {
 			run:  func(f *fixture) { f.installBroken(ghost + "enforce: [widgets, ghosts]") },
-			want: v1alpha1.Partial, output: "correct or remove them: ghosts",
-		},
-		"an enforced table does not exist": {
-			run:  func(f *fixture) { f.installBroken(kernelConfig("$STATE") + "enforce: [widgets, pods]") },
-			want: v1alpha1.Partial, output: "correct or remove them: pods",
+			want: v1alpha1.Partial, output: "so check them: ghosts",
 		},
 		"one node has failed, and the other agents have stopped": {
 			run: func(f *fixture) {

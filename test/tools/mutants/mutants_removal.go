@@ -79,6 +79,8 @@ var removalMutants = []mutant{
 		"agent/config/enforce.go", "Delete(v1alpha1.RecoveryTarget, ", "Delete(v1alpha1.DefaultReportName, "},
 	{"no lock is enforced while Nodes are deleted by label", "./agent/config", "TestLockBesideNodeRecovery",
 		"agent/config/enforce.go", "if cfg.MayEnforceLocks() {", "if true {"},
+	{"no ipset or BPF map is enforced without a container runtime", "./agent/config", "TestEnforcedTablesNeedRuntime",
+		"agent/config/enforce.go", `cfg.Kernel.RuntimeEndpoint != ""`, "true"},
 	{"hns-sets must be named", "./agent/config", "TestEnforce",
 		"agent/config/enforce.go", "hns.SetTargetName", "hns.ACLTargetName"},
 	{"no target deletes pods", "./status", "TestTargetsCannotDeleteStorage",
