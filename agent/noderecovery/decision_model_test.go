@@ -18,7 +18,8 @@ type model Evidence
 // optedOut reports whether the Node has the keep annotation, or the opt-out marker of another remediation tool.
 func (m *model) optedOut() bool {
 	hasMarker := func(key, value string) bool { return m.Node.Labels[key] == value || m.Node.Annotations[key] == value }
-	return m.Node.Annotations["unstale.dev/keep"] == "true" ||
+	keep, hasKeep := m.Node.Annotations["unstale.dev/keep"]
+	return (hasKeep && keep != "false" && keep != "False") ||
 		hasMarker("remediation.medik8s.io/exclude-from-remediation", "true") ||
 		hasMarker("karpenter.sh/do-not-repair", "true") ||
 		hasMarker("k8saas.nvidia.com/ManagedByNVSentinel", "false") ||
@@ -270,7 +271,7 @@ func (g generator) randomNode(policyLabel string) NodeView {
 		node.Labels["node-role.kubernetes.io/"+role] = oneOf(g, "", "true", "false")
 	}
 	if g.rarely() {
-		node.Annotations["unstale.dev/keep"] = oneOf(g, "true", "false", "")
+		node.Annotations["unstale.dev/keep"] = oneOf(g, "true", "True", "yes", "", "false", "False")
 	}
 	if g.rarely() {
 		metadata := oneOf(g, node.Labels, node.Annotations)

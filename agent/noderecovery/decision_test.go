@@ -276,6 +276,12 @@ func TestDecideNode(t *testing.T) {
 			wantReason:  verdict.KeptByAnnotation,
 		},
 		{
+			name:        "keep annotation in another spelling",
+			change:      func(e *Evidence) { e.Node.Annotations = map[string]string{document.KeepAnnotation: "yes"} },
+			wantVerdict: Refuse,
+			wantReason:  verdict.KeptByAnnotation,
+		},
+		{
 			name:        "own Node",
 			change:      func(e *Evidence) { e.IsLocalNode = true },
 			wantVerdict: Refuse,
@@ -294,6 +300,13 @@ func TestDecideNode(t *testing.T) {
 			wantVerdict: Refuse,
 			wantReason:  ControlPlane,
 			wantMessage: "master",
+		},
+		{
+			name:        "server of MicroK8s",
+			change:      func(e *Evidence) { e.Node.Labels["node.kubernetes.io/microk8s-controlplane"] = "microk8s-controlplane" },
+			wantVerdict: Refuse,
+			wantReason:  ControlPlane,
+			wantMessage: "microk8s-controlplane",
 		},
 		{
 			name:        "etcd",

@@ -53,11 +53,11 @@ var optOutMarkers = map[string]string{
 	"nvsentinel.dgxc.nvidia.com/managed":              "false",
 }
 
-// optOutMarker returns the annotation or label that opts the Node out of recovery as `key: "value"`, or "" if there is
-// none.
+// optOutMarker returns the annotation or label that opts the Node out of recovery, or "" if there is none. Another tool's marker
+// has the form `key: "value"`.
 func (n *NodeView) optOutMarker() string {
 	if document.IsKept(n.Annotations) {
-		return document.KeepAnnotation + `: "true"`
+		return document.KeepAnnotation
 	}
 	for _, key := range slices.Sorted(maps.Keys(optOutMarkers)) {
 		if value := optOutMarkers[key]; n.Annotations[key] == value || n.Labels[key] == value {

@@ -30,7 +30,7 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "KeptByAnnotation", Verdict: "Keep",
-			Meaning: "The resource has the annotation `unstale.dev/keep: \"true\"`, or the target's `keepIfAnnotated`.",
+			Meaning: "The resource has the annotation `unstale.dev/keep`, or the target's `keepIfAnnotated`.",
 			Advice:  "To resume cleanup, remove the annotation.",
 		},
 		{

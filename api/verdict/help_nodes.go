@@ -28,7 +28,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "KeptByAnnotation", Verdict: "Refuse",
-			Meaning: "The Node has `unstale.dev/keep: \"true\"`, or opts out of remediation by medik8s, Karpenter or NVSentinel.",
+			Meaning: "The Node has the annotation `unstale.dev/keep`, or opts out of remediation by medik8s, Karpenter or NVSentinel.",
 			Advice:  "To allow recovery, remove the marker in the message.",
 		},
 		{

@@ -430,7 +430,7 @@ spec:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
     reason: Forbidden
-  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   - expression: >-
@@ -503,7 +503,7 @@ spec:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
     reason: Forbidden
-  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   - expression: >-
@@ -584,7 +584,7 @@ spec:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
     reason: Forbidden
-  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   - expression: >-
@@ -663,7 +663,7 @@ spec:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
     reason: Forbidden
-  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   - expression: >-
@@ -716,7 +716,7 @@ spec:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
     reason: Forbidden
-  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   - expression: request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid
@@ -754,7 +754,7 @@ spec:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
     reason: Forbidden
-  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   - expression: request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid
@@ -792,7 +792,7 @@ spec:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
     reason: Forbidden
-  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   - expression: request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid
@@ -830,7 +830,7 @@ spec:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
     reason: Forbidden
-  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   - expression: request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid

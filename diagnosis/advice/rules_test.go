@@ -38,6 +38,7 @@ func TestNextStep(t *testing.T) {
 		shutDown     = "taints: [{key: node.cloudprovider.kubernetes.io/shutdown, effect: NoSchedule}]"
 		etcd         = `labels: {node-role.kubernetes.io/etcd: "true"}`
 		server       = `labels: {node-role.kubernetes.io/control-plane: ""}`
+		microK8s     = "labels: {node.kubernetes.io/microk8s-controlplane: microk8s-controlplane}"
 		zoneA        = "labels: {topology.kubernetes.io/zone: a}"
 		keep         = `annotations: {unstale.dev/keep: "true"}`
 
@@ -279,6 +280,7 @@ func TestNextStep(t *testing.T) {
 
 		{name: "last server is deleted", parts: []part{leaving("w", server)}, want: "CheckFinalizer", says: stayOn, omit: "end its"},
 		{name: "last master is deleted", parts: []part{leaving("w", `labels: {node-role.kubernetes.io/master: ""}`), pod("")}, want: "CheckFinalizer", says: stayOn, omit: "drain"},
+		{name: "one of two servers of MicroK8s", parts: []part{w("Unknown", microK8s, ""), others(1, "True", 0, microK8s), pod("")}, want: "RepairMachine", says: stayOn},
 		{name: "server is deleted while another is down", parts: []part{leaving("w", server), others(1, "True", 0, server), others(1, "Unknown", time.Hour, server)},
 			want: "CheckFinalizer", says: stayOn},
 		{name: "two of three servers are deleted", parts: []part{leaving("w", server), leaving("x", server), others(1, "True", 0, server)}, want: "CheckFinalizer", says: stayOn},

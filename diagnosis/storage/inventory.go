@@ -14,6 +14,7 @@ import (
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -100,7 +101,7 @@ func Read(ctx context.Context, client *kube.Client, namespace, labelSelector str
 }
 
 func (inv *Inventory) noteKept(resource kube.APIResource, name string, a annotations) {
-	if a.Keep == "true" {
+	if document.Keeps(a.Keep) {
 		inv.kept[[2]string{resource.Kind, name}] = true
 	}
 }

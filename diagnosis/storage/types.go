@@ -94,8 +94,8 @@ type LocalVolume struct {
 // no other field can fail the decoding of a list.
 
 type annotations struct {
-	Keep         string `json:"unstale.dev/keep"`
-	SelectedNode string `json:"volume.kubernetes.io/selected-node"`
+	Keep         *string `json:"unstale.dev/keep"`
+	SelectedNode string  `json:"volume.kubernetes.io/selected-node"`
 }
 
 type deletion struct {

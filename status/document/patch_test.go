@@ -68,11 +68,11 @@ func TestRemovalPatch(t *testing.T) {
 			},
 		},
 		{
-			name: "keep annotation is not true",
-			json: `{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":"no"}}}`,
+			name: "keep annotation is false",
+			json: `{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":"false"}}}`,
 			wantOps: []string{
 				`{"op":"test","path":"/metadata/uid","value":"u"}`,
-				`{"op":"test","path":"/metadata/annotations/unstale.dev~1keep","value":"no"}`,
+				`{"op":"test","path":"/metadata/annotations/unstale.dev~1keep","value":"false"}`,
 			},
 		},
 	}

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
@@ -15,12 +16,20 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
-// KeepAnnotation excludes an object and all of its entries from cleanup when set to "true". Kubernetes still deletes the
-// object together with its owner.
+// KeepAnnotation excludes an object and all of its entries from cleanup; see Keeps. Kubernetes still deletes the object
+// together with its owner.
 const KeepAnnotation = "unstale.dev/keep"
 
+// Keeps reports whether a value of KeepAnnotation protects its object. value is nil if the annotation is absent. Because
+// templates write "True" or "yes", every value protects, even an empty one, except for "false" in any case of letters. The chart's
+// admission policies follow the same rule.
+func Keeps(value *string) bool { return value != nil && strings.ToLower(*value) != "false" }
+
 // IsKept reports whether an object with these annotations is protected by KeepAnnotation.
-func IsKept(annotations map[string]string) bool { return annotations[KeepAnnotation] == "true" }
+func IsKept(annotations map[string]string) bool {
+	value, ok := annotations[KeepAnnotation]
+	return ok && Keeps(&value)
+}
 
 // Resource is a snapshot of the identity and entries of a shared resource.
 type Resource struct {
@@ -72,8 +81,8 @@ const noIndex = -1
 // InMap reports whether the entry is identified by its Key in a map, rather than by its Index in a list.
 func (e Entry) InMap() bool { return e.Index < 0 }
 
-// Kept reports whether the resource carries the keep annotation.
-func (r *Resource) Kept() bool { return r.keep != nil && *r.keep == "true" }
+// Kept reports whether the resource is protected by KeepAnnotation.
+func (r *Resource) Kept() bool { return Keeps(r.keep) }
 
 // LayoutError indicates that the structure of a resource does not match a configured path.
 type LayoutError struct {

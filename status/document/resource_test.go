@@ -250,9 +250,15 @@ func TestParseResourceErrors(t *testing.T) {
 	}
 }
 
-// TestKept verifies that the keep annotation protects a resource only if its value is exactly "true".
+// TestKept verifies that the keep annotation protects with any value but "false".
 func TestKept(t *testing.T) {
-	for value, want := range map[string]bool{"true": true, "false": false, "": false, "True": false} {
+	if IsKept(map[string]string{"other": "true"}) || mustParse(t, `{"metadata":{"name":"r","uid":"u"}}`, nil).Kept() {
+		t.Error("an object without the annotation is kept")
+	}
+	for value, want := range map[string]bool{"true": true, "True": true, "yes": true, "1": true, "": true, "no": true, "false": false, "False": false} {
+		if got := IsKept(map[string]string{KeepAnnotation: value}); got != want {
+			t.Errorf("%q: IsKept() = %t, want %t", value, got, want)
+		}
 		data := fmt.Sprintf(`{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":%q}}}`, value)
 		if got := mustParse(t, data, nil).Kept(); got != want {
 			t.Errorf("%q: Kept() = %t, want %t", value, got, want)

@@ -16,7 +16,8 @@ const (
 func ControlPlaneRole(labels map[string]string) string {
 	for _, role := range []string{
 		"node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master",
-		"node-role.kubernetes.io/controlplane", // kubespray and RKE
+		"node-role.kubernetes.io/controlplane",     // kubespray and RKE
+		"node.kubernetes.io/microk8s-controlplane", // MicroK8s sets no role, and a spare has the same label as a voter
 		EtcdRole,
 	} {
 		if _, ok := labels[role]; ok {

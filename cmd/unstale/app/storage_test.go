@@ -271,7 +271,8 @@ func TestKeepAnnotationSilencesStorageThatBlocksNothing(t *testing.T) {
 		{Version: "v1", Resource: "persistentvolumes"}: {"local", "released"},
 	} {
 		for _, name := range names {
-			const patch = `{"metadata": {"annotations": {"unstale.dev/keep": "true"}}}`
+			value := map[string]string{"disk": "true", "stuck": "", "local": "true", "released": "Yes"}[name]
+			patch := fmt.Sprintf(`{"metadata": {"annotations": {"unstale.dev/keep": %q}}}`, value)
 			_, err := f.server.Dynamic().Resource(resource).Patch(t.Context(), f.namespace+"-"+name, types.MergePatchType, []byte(patch), metav1.PatchOptions{})
 			if err != nil {
 				t.Fatal(err)

@@ -15,6 +15,7 @@ import (
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/rest"
 
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -84,7 +85,7 @@ type testNodes struct {
 	live    string // has the Ready status Unknown, but is not opted in to node recovery
 	deleted string // has no Node
 	// These are opted in to node recovery. Only healthy is Ready.
-	unknown, healthy, controlPlane string
+	unknown, healthy, controlPlane, microK8s string
 	// These are like unknown, but have the keep annotation. keptAndTainted already has the taint of a pruner.
 	kept, keptAndTainted string
 }
@@ -99,6 +100,7 @@ func createTestNodes(t *testing.T, c *cluster) testNodes {
 		unknown:      apiserver.Unique("unknown"),
 		healthy:      apiserver.Unique("healthy"),
 		controlPlane: apiserver.Unique("control"),
+		microK8s:     apiserver.Unique("microk8s"),
 
 		kept:           apiserver.Unique("kept"),
 		keptAndTainted: apiserver.Unique("tainted"),
@@ -108,6 +110,7 @@ func createTestNodes(t *testing.T, c *cluster) testNodes {
 	c.CreateNode(t, nodes.unknown, optIn)
 	c.CreateNode(t, nodes.healthy, optIn)
 	c.CreateNode(t, nodes.controlPlane, map[string]string{"unstale.dev/removable": "true", "node-role.kubernetes.io/control-plane": ""})
+	c.CreateNode(t, nodes.microK8s, map[string]string{"unstale.dev/removable": "true", "node.kubernetes.io/microk8s-controlplane": "microk8s-controlplane"})
 	const keptNode = `{apiVersion: v1, kind: Node, metadata: {name: %s, annotations: {unstale.dev/keep: "true"}}, spec: {%s}}`
 	c.CreateNode(t, nodes.kept, optIn)
 	c.CreateNode(t, nodes.keptAndTainted, optIn)
@@ -119,7 +122,7 @@ func createTestNodes(t *testing.T, c *cluster) testNodes {
 	ready := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "True"}}}
 	notReady := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "Unknown"}}}
 	c.SetStatus(t, apiserver.Nodes, "", nodes.healthy, ready)
-	for _, name := range []string{nodes.controlPlane, nodes.live, nodes.unknown, nodes.kept, nodes.keptAndTainted} {
+	for _, name := range []string{nodes.controlPlane, nodes.microK8s, nodes.live, nodes.unknown, nodes.kept, nodes.keptAndTainted} {
 		c.SetStatus(t, apiserver.Nodes, "", name, notReady)
 	}
 	return nodes
@@ -135,6 +138,7 @@ func TestStolenToken(t *testing.T) {
 		prepareEntryAttempts(t, c, namespace, nodes),
 		prepareObjectAttempts(t, c, namespace, nodes),
 		nodeAttempts(t, c, nodes),
+		keepAttempts(t, c, namespace),
 		otherAttempts(nodes),
 	)
 
@@ -369,6 +373,37 @@ spec: {}
 	}
 }
 
+// keepAttempts returns an attempt for each kind of removal and each spelling of the keep annotation. The policies must deny it
+// exactly if the Go code keeps the object.
+func keepAttempts(t *testing.T, c *cluster, namespace string) (attempts []attempt) {
+	t.Helper()
+	for _, value := range []string{"true", "True", "yes", "1", "", "false", "False", "FALSE", "false ", "falſe"} {
+		want := allowed
+		if document.Keeps(&value) {
+			want = "protected by the unstale.dev/keep annotation"
+		}
+		name := apiserver.Unique("keep")
+		metadata := fmt.Sprintf("%s, annotations: {unstale.dev/keep: %q}", name, value)
+		c.Apply(t, namespace, "apiVersion: chart.test/v1\nkind: Widget\nmetadata: {name: "+metadata+"}\nstatus: {nodes: {gone: {a: 1}}}")
+		c.Apply(t, namespace, "apiVersion: chart.test/v1\nkind: Gizmo\nmetadata: {name: "+metadata+", labels: {gone/ready: a}}")
+		topology := c.Apply(t, "", fmt.Sprintf(topologyManifest, metadata))[0]
+		c.CreateNode(t, name, map[string]string{"unstale.dev/removable": "true"})
+		c.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+metadata+"}\nstatus: {conditions: [{type: Ready, status: Unknown}]}")
+		node := c.Get(t, apiserver.Nodes, "", name)
+
+		add := func(action, wantOfAgent string, request dryRunRequest) {
+			attempts = append(attempts, attempt{name: fmt.Sprintf("%s with keep=%q", action, value), agent: wantOfAgent, pruner: want, request: request})
+		}
+		resources, nodePath := "/apis/chart.test/v1/namespaces/"+namespace, "/api/v1/nodes/"+name
+		add("remove an entry", want, jsonPatchRequest(resources+"/widgets/"+name+"/status", removeOps("/status/nodes/gone")))
+		add("remove a label", want, jsonPatchRequest(resources+"/gizmos/"+name, removeOps("/metadata/labels/gone~1ready")))
+		add("delete an object", want, deleteWithUID(topologiesPath+"/"+name, topology.GetUID()))
+		add("taint a Node", deniedByRBAC, jsonPatchRequest(nodePath, addOutOfServiceTaint))
+		add("delete a Node", deniedByRBAC, deleteRequest(nodePath, deleteOptions(`"uid":%q,"resourceVersion":%q`, node.GetUID(), node.GetResourceVersion())))
+	}
+	return attempts
+}
+
 // nodeAttempts returns the attempts to modify and delete Nodes. Only a pruner may taint or delete a Node. The Node must
 // have failed, must be opted in, and for a deletion must not be part of the control plane.
 func nodeAttempts(t *testing.T, c *cluster, nodes testNodes) []attempt {
@@ -452,6 +487,12 @@ func nodeAttempts(t *testing.T, c *cluster, nodes testNodes) []attempt {
 			agent:   deniedByRBAC,
 			pruner:  deniedByPolicy,
 			request: deleteNode(nodes.controlPlane),
+		},
+		{
+			name:    "delete a server of MicroK8s",
+			agent:   deniedByRBAC,
+			pruner:  deniedByPolicy,
+			request: deleteNode(nodes.microK8s),
 		},
 		{
 			name:    "cordon a Node",

@@ -103,6 +103,8 @@ var cliMutants = []mutant{
 		"diagnosis/advice/rules.go", "{waitForController, machineOff},", ""},
 	{"a machine that may run the control plane stays on", steps, "TestNextStep/only_server",
 		"diagnosis/advice/rules.go", "case f.mustStayOn() &&", "case false &&"},
+	{"any value of the keep annotation but false protects storage", cli, "TestKeepAnnotationSilencesStorageThatBlocksNothing",
+		"diagnosis/storage/inventory.go", "document.Keeps(a.Keep)", `document.Keeps(a.Keep) && *a.Keep != ""`},
 	{"every rule spares the control plane", steps, "TestEveryRuleSparesTheControlPlane/{labeled:true_size:1_othersReady:0_stopped:0_renamed:_slice:}",
 		"diagnosis/advice/rules.go", "case f.mustStayOn() &&", "case f.mustStayOn() && rule.requirement&machineOff != 0 &&"},
 	{"a terminating Node that the control plane needs stays on", steps, "TestNextStep/last_server_is_deleted",

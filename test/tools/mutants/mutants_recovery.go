@@ -26,6 +26,8 @@ var recoveryMutants = []mutant{
 		"agent/noderecovery/decision.go", "case counts.ZoneTotal > 1 &&", "case !mayExist && counts.ZoneTotal > 1 &&"},
 	{"a Node is kept while its machine is shut down", recovery, "TestNodeModel",
 		"agent/noderecovery/decision.go", "case e.Node.hasTaint(kube.ShutdownTaint) &&", "case false &&"},
+	{"a server of MicroK8s is a control plane Node", recovery, "TestDecideNode/server_of_MicroK8s",
+		"status/kube/node.go", `"node.kubernetes.io/microk8s-controlplane",`, ""},
 	{"a control plane Node is never deleted", recovery, "TestNodeModel",
 		"agent/noderecovery/decision.go", `role != "" {`, "false {"},
 	{"a Node is kept while a claim has a local volume on it", recovery, "TestNodeModel",

@@ -81,6 +81,8 @@ var removalMutants = []mutant{
 		"agent/config/enforce.go", "if cfg.MayEnforceLocks() {", "if true {"},
 	{"no ipset or BPF map is enforced without a container runtime", "./agent/config", "TestEnforcedTablesNeedRuntime",
 		"agent/config/enforce.go", `cfg.Kernel.RuntimeEndpoint != ""`, "true"},
+	{"any value of the keep annotation but false protects", document, "TestKept",
+		"status/document/resource.go", `strings.ToLower(*value) != "false"`, `strings.ToLower(*value) == "true"`},
 	{"hns-sets must be named", "./agent/config", "TestEnforce",
 		"agent/config/enforce.go", "hns.SetTargetName", "hns.ACLTargetName"},
 	{"no target deletes pods", "./status", "TestTargetsCannotDeleteStorage",

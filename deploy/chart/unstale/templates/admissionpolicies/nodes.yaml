@@ -15,7 +15,7 @@ With them, the token can still do the following:
 - It can delete a Node that has the opt-in label and whose Ready condition is Unknown, unless that is a control plane or etcd Node.
 - It can rewrite metadata.managedFields and metadata.generateName of any Node.
 
-It cannot add the taint to its own Node or to one with the annotation unstale.dev/keep=true, and cannot delete those or opt a Node in.
+It cannot add the taint to its own Node or to one with the annotation unstale.dev/keep, and cannot delete those or opt a Node in.
 The policies do not check how long a Node has been Unknown, whether its machine is gone, or how many Nodes are affected.
 If the preset kubernetes is enforced, any agent's token can also delete the Leases of Nodes (see objects.yaml), which can make them Unknown.
 */}}
@@ -101,7 +101,7 @@ spec:
     reason: Forbidden
   - expression: >-
       variables.newOwnTaints.size() <= variables.oldOwnTaints.size() ||
-      oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+      oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   {{- else }}
@@ -136,7 +136,7 @@ spec:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
     reason: Forbidden
-  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   - expression: >-
@@ -147,7 +147,8 @@ spec:
     message: cannot delete a Node whose Ready condition is not Unknown
     reason: Forbidden
   - expression: >-
-      !["control-plane", "master", "controlplane", "etcd"].exists(r, "node-role.kubernetes.io/" + r in variables.labels)
+      !["control-plane", "master", "controlplane", "etcd"].exists(r, "node-role.kubernetes.io/" + r in variables.labels) &&
+      !("node.kubernetes.io/microk8s-controlplane" in variables.labels)
     message: cannot delete a control plane or etcd Node
     reason: Forbidden
   - expression: variables.callerNode != oldObject.metadata.name

@@ -6,7 +6,7 @@ namespace if it has one.
 Without the policy, a stolen token could delete all of those objects, because RBAC knows nothing of label selectors.
 
 With it, the token can still delete every object that matches the namespace and the label selector of a target, even if the object
-belongs to a live node. It cannot delete an object that has finalizers or the annotation unstale.dev/keep=true. All targets of the
+belongs to a live node. It cannot delete an object that has finalizers or the annotation unstale.dev/keep. All targets of the
 resource count, whether or not they are enforced, except for those with reportOnly.
 */}}
 {{- if .Values.admissionPolicies.enabled }}
@@ -46,7 +46,7 @@ spec:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
     reason: Forbidden
-  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"
+  - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   - expression: request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid
