@@ -48,6 +48,17 @@ func removeNodeName(f *facts) *stuck.Step {
 	return step
 }
 
+// correctNodeName is removeNodeName for a template that has a live Node's alias or address. Nothing shows that a pod ran
+// under that name, so the cause is more likely the template than a renamed host.
+func correctNodeName(f *facts) *stuck.Step {
+	step := removeNodeName(f)
+	if step == nil || f.State != stuck.NotFound || f.RenamedTo == "" {
+		return nil
+	}
+	step.Instruction += " If the pod must run on the Node " + f.RenamedTo + ", set nodeName to that name instead."
+	return step
+}
+
 func narrowToleration(f *facts) *stuck.Step {
 	p := first(f.Pods, hasReturned)
 	if !f.isOutOfService() || p == nil || f.onlyReturned() {

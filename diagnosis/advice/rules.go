@@ -22,6 +22,7 @@ var rules = []rule{
 	{checkNetwork, machineOff},
 	{taint, machineOff},
 	{deleteToleratingPod, machineOff},
+	{correctNodeName, 0},
 	{removeNodeName, machineOff},
 	{narrowToleration, machineOff},
 	{releasePod, machineOff},

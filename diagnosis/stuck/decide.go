@@ -95,6 +95,8 @@ const (
 func (c *cluster) sectionOf(n *Node) section {
 	hasFinalizers := func(p Pod) bool { return len(p.Finalizers) > 0 }
 	switch {
+	case n.State == NotFound && slices.ContainsFunc(n.Pods, keepsReturning):
+		return listed
 	case n.State == NotFound && !slices.ContainsFunc(n.Pods, hasFinalizers):
 		return absent
 	case n.State == Deleted && len(n.Pods) == 0:
@@ -107,12 +109,18 @@ func (c *cluster) sectionOf(n *Node) section {
 		return listed
 	case n.Outage != "" && len(n.Pods) > 0: // a scale-down drains the Nodes first
 		return listed
-	case n.State.IsDown() && c.mayBeJoiningOrLeaving(n):
+	case n.State.IsDown() && !n.Tainted && c.mayBeJoiningOrLeaving(n):
 		return brieflyNotReady
 	case n.State.takesNoPods(), len(n.Pods) > 0:
 		return listed
 	}
 	return unlisted
+}
+
+// keepsReturning reports whether a workload's template names the pod's node, so that each replacement is bound to it too. Jobs and
+// operators do not count, because they also bind pods to the Nodes that a scale-down is about to delete.
+func keepsReturning(p Pod) bool {
+	return p.Pinned && !p.Finished && !p.Terminating && slices.Contains(replicatedKinds, p.Controller)
 }
 
 // mayBeJoiningOrLeaving is false without the pods, because nothing then shows that the Node blocks nothing.

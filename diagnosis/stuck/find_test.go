@@ -152,6 +152,8 @@ func TestWhenNodesAreReported(t *testing.T) {
 	f.Apply(kube.Nodes, "Node", "registering", "", "", "")
 	f.Pod("early", "registering", "", "", running)()
 	f.Apply(kube.Nodes, "Node", "tainted", "", "taints: [{key: node.kubernetes.io/out-of-service, effect: NoExecute}]", `conditions: [{type: Ready, status: "True"}]`)
+	f.Apply(kube.Nodes, "Node", "tainted-at-once", "", "taints: [{key: node.kubernetes.io/out-of-service, effect: NoExecute}]",
+		"conditions: [{type: Ready, status: 'False', lastTransitionTime: "+f.Ago(time.Minute)+"}]")
 	f.Node("wedged", "", "True", time.Hour)
 	f.Pod("overdue", "wedged", "", "", running)()
 	f.Node("without-network", "", "True", time.Hour)
@@ -164,6 +166,7 @@ func TestWhenNodesAreReported(t *testing.T) {
 		"operated Unknown, kafka-1, pg-1, attachment pg, volume kafka; Pod kafka-1; Pod pg-1",
 		"parked-with-data Unknown, volume log; Pod log-0",
 		"tainted OutOfService",
+		"tainted-at-once NotReady",
 		"wedged Exists, overdue",
 		"without-network Exists, cni",
 		"briefly [joining leaving]")
@@ -172,7 +175,29 @@ func TestWhenNodesAreReported(t *testing.T) {
 	f.Proxy.SetFault(apiserver.On("LIST pods", apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "no")))
 	f.expect(f.find(f.Proxy.Config(), "", ""),
 		"blocking Unknown", "broken NotReady", "joining NotReady", "leaving Unknown, attachment shared", "operated Unknown, attachment pg, volume kafka",
-		"tainted OutOfService", "Pod failed, forbidden: true")
+		"tainted OutOfService", "tainted-at-once NotReady", "Pod failed, forbidden: true")
+}
+
+// TestMissingNodeInTemplate verifies that a name that no Node has is reported only if a workload keeps binding pods to it.
+func TestMissingNodeInTemplate(t *testing.T) {
+	f := newFixture(t)
+	f.Node("well", "", "True", time.Hour)
+	for _, kind := range []string{"ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet", "Job", "InstanceManager"} {
+		name := strings.ToLower(kind)
+		f.Pod(name+"-0", name, ownedBy(kind, name), "", pending)
+	}
+	f.Pod("bare", "bare", "", "", pending)
+	owner := ownedBy("ReplicaSet", "web")
+	f.Pod("terminating", "terminating", owner, "", pending)()
+	f.Pod("failed", "failed", owner, uses("unwanted"), "phase: Failed") // it counts as stuck, because it holds a terminating claim
+	terminateClaim, _ := f.Volume("unwanted", "ReadWriteOnce", "well")
+	terminateClaim()
+	f.Pod("scheduled", "scheduled", owner, "", pending+`, conditions: [{type: PodScheduled, status: "True", lastTransitionTime: `+f.Ago(time.Second)+"}]")
+
+	f.expect(f.find(f.Proxy.Config(), "", ""),
+		"replicaset NotFound, replicaset-0",
+		"replicationcontroller NotFound, replicationcontroller-0",
+		"statefulset NotFound, statefulset-0; StatefulSet statefulset")
 }
 
 // TestOperatedPodsAreBlocked covers a shared volume, which only a controller that waits for the old pod makes a problem.

@@ -24,6 +24,7 @@ var (
 
 	statefulSetKind = schema.GroupKind{Group: "apps", Kind: "StatefulSet"}
 	nodeKind        = schema.GroupKind{Kind: "Node"} // of a mirror pod
+	replicatedKinds = []schema.GroupKind{ReplicaSetKind, statefulSetKind, {Kind: "ReplicationController"}}
 	perNodeKinds    = []schema.GroupKind{nodeKind, {Group: "apps", Kind: "DaemonSet"}, {Group: "apps.kruise.io", Kind: "DaemonSet"}}
 )
 
@@ -68,7 +69,7 @@ type Result struct {
 	// deleted, and has left only per-node and finished pods.
 	Absent map[string]*Node
 	// BrieflyNotReady names those of Others that block nothing and became Unknown or NotReady recently, as Nodes do when they
-	// join or are scaled down. It is sorted.
+	// join or are scaled down. None has the out-of-service taint. It is sorted.
 	BrieflyNotReady []string
 	// ReadyNodes is the number of Ready Nodes in the cluster.
 	ReadyNodes int

@@ -123,7 +123,7 @@ const (
 
 // OwnedBy returns the metadata of an object with a controller. A kind is that of Kubernetes, if there is one.
 func OwnedBy(kind, name string) string {
-	apiVersion := cmp.Or(map[string]string{"Node": "v1", "Job": "batch/v1"}[kind], "apps/v1")
+	apiVersion := cmp.Or(map[string]string{"Node": "v1", "ReplicationController": "v1", "Job": "batch/v1"}[kind], "apps/v1")
 	return "ownerReferences: [{apiVersion: " + apiVersion + ", kind: " + kind + ", name: " + name + ", uid: u, controller: true}]"
 }
 
