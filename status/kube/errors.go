@@ -104,7 +104,8 @@ func (e *explainedError) Unwrap() error { return e.cause }
 // remedy, or has no known remedy.
 //
 // For an authorization failure, the remedy names the missing RBAC rule. Explain picks the first of the given rules that
-// allows the request. If none does, Explain builds a rule for exactly that request.
+// allows the request. If none does, Explain builds a rule for exactly that request. The rule for a denied read has no verb that
+// writes, because reading may be all that the user wants.
 func Explain(err error, rules ...Rule) error {
 	if _, explained := errors.AsType[*explainedError](err); err == nil || explained {
 		return err
@@ -122,6 +123,9 @@ func Explain(err error, rules ...Rule) error {
 		if i := slices.IndexFunc(rules, allows); i >= 0 {
 			rule = rules[i]
 		}
+		if isRead(verb) {
+			rule.Verbs = slices.DeleteFunc(slices.Clone(rule.Verbs), func(verb string) bool { return !isRead(verb) })
+		}
 		message = strings.Replace(message, status.Message, fmt.Sprintf("forbidden; %s lacks this rule: %s", user, rule), 1)
 	case apierrors.IsUnauthorized(err):
 		message += "; the API server rejected the credentials (401), so renew the token or the kubeconfig"
@@ -132,3 +136,5 @@ func Explain(err error, rules ...Rule) error {
 	}
 	return &explainedError{message: message, cause: err}
 }
+
+func isRead(verb string) bool { return verb == "get" || verb == "list" || verb == "watch" }

@@ -72,7 +72,8 @@ func TestExplain(t *testing.T) {
 	patchErr := unprivileged.Patch(t.Context(), widget, "status", types.MergePatchType, []byte("{}"))
 	listErr := Each(t.Context(), unprivileged, Ref{Resource: Pods}, metav1.ListOptions{}, func(*any) error { return nil })
 	_, proxyErr := newFakeClient(t, respond(http.StatusNotFound, "<html>")).GetRaw(t.Context(), widget)
-	nodeRule := Allow("", "", "nodes", "get", "list")
+	patchNodeErr := unprivileged.Patch(t.Context(), Ref{Resource: Nodes, Name: "n1"}, "", types.MergePatchType, []byte("{}"))
+	nodeRule := Allow("", "", "nodes", "get", "patch", "list")
 
 	tests := []struct {
 		name       string
@@ -80,9 +81,14 @@ func TestExplain(t *testing.T) {
 		wantSuffix string
 	}{
 		{
-			name:       "request that the given rule allows",
+			name:       "read that the given rule allows",
 			err:        getErr,
 			wantSuffix: `jane lacks this rule: {apiGroups: [""], resources: ["nodes"], verbs: ["get", "list"]} in a ClusterRole`,
+		},
+		{
+			name:       "write that the given rule allows",
+			err:        patchNodeErr,
+			wantSuffix: `resources: ["nodes"], verbs: ["get", "patch", "list"]} in a ClusterRole`,
 		},
 		{
 			name:       "other request in a namespace",
