@@ -13,6 +13,7 @@ func TestParseFieldPath(t *testing.T) {
 		"status":                        {"status"},
 		"status.nodes":                  {"status", "nodes"},
 		"metadata.annotations[a.io/b]":  {"metadata", "annotations", "a.io/b"},
+		"status[*.example.com]":         {"status", "*.example.com"},
 		"status[a.b].nodes[c][d].e-f_g": {"status", "a.b", "nodes", "c", "d", "e-f_g"},
 	} {
 		got, err := ParseFieldPath(text)
@@ -23,19 +24,20 @@ func TestParseFieldPath(t *testing.T) {
 
 	// Invalid paths, with a part of the expected error.
 	for text, want := range map[string]string{
-		"":               "is empty",
-		".status":        "a name is missing at character 1",
-		"status.":        "a name is missing at character 8",
-		"status..nodes":  "a name is missing at character 8",
-		"status[x":       "the bracket at character 7 is not closed",
-		"status[]":       "nothing between the brackets at character 7",
-		"[status]":       "starts with a bracket",
-		"status[x]y":     "a dot or a bracket is missing before character 10",
-		"status]":        "a dot or a bracket is missing before character 7",
-		"status.*.nodes": "character 8 is a wildcard",
-		"status. nodes":  "character 8 is not allowed in a plain name",
-		"status.a/b":     "character 9 is not allowed in a plain name; put the segment in brackets",
-		`status["a.b"]`:  "needs no quotes",
+		"":                "is empty",
+		".status":         "a name is missing at character 1",
+		"status.":         "a name is missing at character 8",
+		"status..nodes":   "a name is missing at character 8",
+		"status[x":        "the bracket at character 7 is not closed",
+		"status[]":        "nothing between the brackets at character 7",
+		"[status]":        "starts with a bracket",
+		"status[x]y":      "a dot or a bracket is missing before character 10",
+		"status]":         "a dot or a bracket is missing before character 7",
+		"status.*.nodes":  "character 8 is a wildcard",
+		"status[*].nodes": "character 8 is a wildcard",
+		"status. nodes":   "character 8 is not allowed in a plain name",
+		"status.a/b":      "character 9 is not allowed in a plain name; put the segment in brackets",
+		`status["a.b"]`:   "needs no quotes",
 	} {
 		if _, err := ParseFieldPath(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want an error with %q", text, err, want)
