@@ -156,9 +156,9 @@ func TestAnnotationKeepsALockFromAgents(t *testing.T) {
 	}
 
 	out := why().stdout
-	annotation := regexp.MustCompile(`to keep the lock, annotate its DaemonSet with (\S+)=(\w+)`).FindStringSubmatch(out)
+	annotation := regexp.MustCompile(`to stop them, annotate its DaemonSet with (\S+)=(\w+)`).FindStringSubmatch(out)
 	if annotation == nil {
-		t.Fatalf("why does not say how to keep the lock:\n%s", out)
+		t.Fatalf("why does not say how to stop the agents:\n%s", out)
 	}
 	f.annotateKured(annotation[1], annotation[2])
 	f.server.DeleteNode(t, "holder")

@@ -224,14 +224,14 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 	}
 }
 
-// warnAboutRelease says how to keep a lock from the agents, unless the cluster has none. kind is that of the object with the lock.
+// warnAboutRelease says how to stop the agents from releasing a lock, unless the cluster has none. kind is that of the object with the lock.
 // It is a warning, because an urgent step hides the advice. It says "if", because the agents can have a renamed copy of the target.
 func (c *cluster) warnAboutRelease(target *status.Target, kind string) {
 	hasNoAgents := c.agents != nil && c.agents.FoundNoReport()
 	if hasNoAgents || target.ReportOnly {
 		return
 	}
-	c.addWarning(fmt.Errorf("if agents enforce %s, they can release a deleted Node's lock without asking; to keep the lock, annotate its %s "+
+	c.addWarning(fmt.Errorf("if agents enforce %s, they can release a deleted Node's lock without asking; to stop them, annotate its %s "+
 		"with %s=true, which also hides it from the scan until you remove the annotation", argumentFor(target), kind, document.KeepAnnotation))
 }
 
