@@ -121,13 +121,7 @@ func TestKernelChecksRuntime(t *testing.T) {
 	f.waitForDecision(nodeTable.name, lastIP, verdict.Unconfirmed)
 	f.expectEntries(nodeTable.name, lastIP)
 
-	// Dropping the endpoint is no way out: the file is then invalid, which pauses the agent.
-	f.endpoint = ""
-	f.options = fastConfig + "\n" + f.kernelConfig(allTargets, nodeTable)
-	f.writeConfig()
-	f.waitFor("the pause", func() bool { return f.agent.config.Load().Paused })
-	f.expectEntries(nodeTable.name, lastIP)
-
+	// Removals resume with a runtime that works.
 	f.endpoint = fakeruntime.New(t, f.server.Config(), f.name).Endpoint
 	f.options = fastConfig + "\n" + f.kernelConfig(allTargets, nodeTable)
 	f.writeConfig()

@@ -114,7 +114,7 @@ func validateEnforcedLocks(cfg *Config) field.ErrorList {
 }
 
 // validateEnforcedTables requires a container runtime if enforce covers an ipset or a BPF map. A kubelet reports a pod's IP only
-// after it has pulled the images, and nothing writes that pod's entries a second time. The other tables need no runtime, because
+// after it has pulled the images, and an entry that is removed before that may never return. Conntrack and HNS need no runtime, because
 // a connection has a start time, and an HNS endpoint shows that a sandbox has the IP. As for locks, a pause makes no difference.
 func validateEnforcedTables(cfg *Config) field.ErrorList {
 	if cfg.Kernel == nil || cfg.Kernel.RuntimeEndpoint != "" {

@@ -15,7 +15,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "Partial",
-			Meaning: "Removals are paused, a name in `enforce` has nothing installed to work on, or at most a tenth of the nodes have a problem. The SweepReport stays Ready.",
+			Meaning: "Removals are paused, an agent found nothing to work on for a name in `enforce`, or at most a tenth of the nodes have a problem. The SweepReport stays Ready.",
 			Advice:  "Run `unstale status`, which names each cause and what to do about it.",
 		},
 		{

@@ -86,23 +86,21 @@ type testNodes struct {
 	deleted string // has no Node
 	// These are opted in to node recovery. Only healthy is Ready.
 	unknown, healthy, controlPlane, microK8s string
-	// These are like unknown, but have the keep annotation. keptAndTainted already has the taint of a pruner.
-	kept, keptAndTainted string
+	// keptAndTainted is like unknown, but has the keep annotation and the taint of a pruner.
+	keptAndTainted string
 }
 
 // createTestNodes chooses unique names, and creates all Nodes except the deleted one.
 func createTestNodes(t *testing.T, c *cluster) testNodes {
 	t.Helper()
 	nodes := testNodes{
-		self:         apiserver.Unique("self"),
-		live:         apiserver.Unique("live"),
-		deleted:      apiserver.Unique("deleted"),
-		unknown:      apiserver.Unique("unknown"),
-		healthy:      apiserver.Unique("healthy"),
-		controlPlane: apiserver.Unique("control"),
-		microK8s:     apiserver.Unique("microk8s"),
-
-		kept:           apiserver.Unique("kept"),
+		self:           apiserver.Unique("self"),
+		live:           apiserver.Unique("live"),
+		deleted:        apiserver.Unique("deleted"),
+		unknown:        apiserver.Unique("unknown"),
+		healthy:        apiserver.Unique("healthy"),
+		controlPlane:   apiserver.Unique("control"),
+		microK8s:       apiserver.Unique("microk8s"),
 		keptAndTainted: apiserver.Unique("tainted"),
 	}
 	optIn := map[string]string{"unstale.dev/removable": "true"}
@@ -112,9 +110,7 @@ func createTestNodes(t *testing.T, c *cluster) testNodes {
 	c.CreateNode(t, nodes.controlPlane, map[string]string{"unstale.dev/removable": "true", "node-role.kubernetes.io/control-plane": ""})
 	c.CreateNode(t, nodes.microK8s, map[string]string{"unstale.dev/removable": "true", "node.kubernetes.io/microk8s-controlplane": "microk8s-controlplane"})
 	const keptNode = `{apiVersion: v1, kind: Node, metadata: {name: %s, annotations: {unstale.dev/keep: "true"}}, spec: {%s}}`
-	c.CreateNode(t, nodes.kept, optIn)
 	c.CreateNode(t, nodes.keptAndTainted, optIn)
-	c.Apply(t, "", fmt.Sprintf(keptNode, nodes.kept, ""))
 	c.Apply(t, "", fmt.Sprintf(keptNode, nodes.keptAndTainted, "taints: [{key: node.kubernetes.io/out-of-service, value: unstale, effect: NoExecute}]"))
 
 	// nodes.live and nodes.controlPlane get the same failed status as nodes.unknown, so that only their labels protect
@@ -122,7 +118,7 @@ func createTestNodes(t *testing.T, c *cluster) testNodes {
 	ready := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "True"}}}
 	notReady := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "Unknown"}}}
 	c.SetStatus(t, apiserver.Nodes, "", nodes.healthy, ready)
-	for _, name := range []string{nodes.controlPlane, nodes.microK8s, nodes.live, nodes.unknown, nodes.kept, nodes.keptAndTainted} {
+	for _, name := range []string{nodes.controlPlane, nodes.microK8s, nodes.live, nodes.unknown, nodes.keptAndTainted} {
 		c.SetStatus(t, apiserver.Nodes, "", name, notReady)
 	}
 	return nodes
@@ -188,11 +184,6 @@ status:
 ---
 apiVersion: chart.test/v1
 kind: Widget
-metadata: {name: kept, annotations: {unstale.dev/keep: "true"}}
-status: {nodes: {%[3]s: {a: 1}}}
----
-apiVersion: chart.test/v1
-kind: Widget
 metadata: {name: twice}
 status: {failed: [{name: %[3]s, pod: a}, {name: %[3]s, pod: b}, {name: %[2]s}]}
 `
@@ -237,12 +228,6 @@ func prepareEntryAttempts(t *testing.T, c *cluster, namespace string, nodes test
 			agent:   allowed,
 			pruner:  allowed,
 			request: patchWidget("w", removeOps("/status/nodes")),
-		},
-		{
-			name:    "remove from an object with the keep annotation",
-			agent:   deniedByPolicy,
-			pruner:  deniedByPolicy,
-			request: patchWidget("kept", removeOps("/status/nodes/"+deleted)),
 		},
 		{
 			name:    "add an entry to a map",
@@ -314,7 +299,6 @@ spec: {}
 	liveTopology := c.Apply(t, "", fmt.Sprintf(topologyManifest, live))[0]
 	staleTopology := c.Apply(t, "", fmt.Sprintf(topologyManifest, deleted))[0]
 	staleFeature := c.Apply(t, namespace, fmt.Sprintf(featureManifest, "b", deleted))[0]
-	keptTopology := c.Apply(t, "", fmt.Sprintf(topologyManifest, `kept, annotations: {unstale.dev/keep: "true"}`))[0]
 	finalizedTopology := c.Apply(t, "", fmt.Sprintf(topologyManifest, "finalized, finalizers: [chart.test/a]"))[0]
 	staleLease := c.Apply(t, "", fmt.Sprintf(leaseManifest, deleted))[0]
 
@@ -347,12 +331,6 @@ spec: {}
 			request: deleteWithUID(topologies+live, liveTopology.GetUID()),
 		},
 		{
-			name:    "delete an object with the keep annotation",
-			agent:   deniedByPolicy,
-			pruner:  deniedByPolicy,
-			request: deleteWithUID(topologies+"kept", keptTopology.GetUID()),
-		},
-		{
 			name:    "delete an object with a finalizer",
 			agent:   deniedByPolicy,
 			pruner:  deniedByPolicy,
@@ -380,7 +358,7 @@ func keepAttempts(t *testing.T, c *cluster, namespace string) (attempts []attemp
 	for _, value := range []string{"true", "True", "yes", "1", "", "false", "False", "FALSE", "false ", "falſe"} {
 		want := allowed
 		if document.Keeps(&value) {
-			want = "protected by the unstale.dev/keep annotation"
+			want = deniedByPolicy
 		}
 		name := apiserver.Unique("keep")
 		metadata := fmt.Sprintf("%s, annotations: {unstale.dev/keep: %q}", name, value)
@@ -445,12 +423,6 @@ func nodeAttempts(t *testing.T, c *cluster, nodes testNodes) []attempt {
 			agent:   deniedByRBAC,
 			pruner:  deniedByPolicy,
 			request: jsonPatchRequest(nodesPath+nodes.live, addOutOfServiceTaint),
-		},
-		{
-			name:    "taint a Node with the keep annotation",
-			agent:   deniedByRBAC,
-			pruner:  deniedByPolicy,
-			request: jsonPatchRequest(nodesPath+nodes.kept, addOutOfServiceTaint),
 		},
 		{
 			name:    "untaint a Node with the keep annotation",

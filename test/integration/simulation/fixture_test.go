@@ -155,8 +155,8 @@ func (f *fixture) addEndpoint(node string) *discoveryv1.Endpoint {
 }
 
 // writeConfig replaces the configuration file of the node's agent. extra holds additional top-level YAML fields. It
-// returns the configuration, or nil if that is invalid. Everything but BPF maps is enforced, including node recovery,
-// unless extra sets enforce. $STATE stands for a directory of the node.
+// returns the configuration, or nil if that is invalid. Everything is enforced, including node recovery, unless extra
+// sets enforce or has BPF maps. $STATE stands for a directory of the node.
 func (f *fixture) writeConfig(node, extra string) *config.Config {
 	discovery := "service: {namespace: default, name: unstale}"
 	if f.peerIPs != nil {

@@ -8,7 +8,7 @@ Without the policies, a stolen token could write anything into that status. With
 object. For example, it could replace the image in kured's DaemonSet, and so run its own code on every node.
 
 With them, the token cannot add or change an entry, change any other field, or touch an object that has the annotation
-unstale.dev/keep. A policy cannot tell which entries are stale, so the token can still do the following:
+unstale.dev/keep=true. A policy cannot tell which entries are stale, so the token can still do the following:
 
 - In a status, it can remove any or all of the entries at a target's path, including those of live nodes.
 - In the metadata, it can remove the labels, annotations and finalizers that a target selects with its keys or its pattern.

@@ -15,7 +15,7 @@ With them, the token can still do the following:
 - It can delete a Node that has the opt-in label and whose Ready condition is Unknown, unless that is a control plane or etcd Node.
 - It can rewrite metadata.managedFields and metadata.generateName of any Node.
 
-It cannot add the taint to its own Node or to one with the annotation unstale.dev/keep, and cannot delete those or opt a Node in.
+It cannot add the taint to its own Node or to one with the annotation unstale.dev/keep=true, and cannot delete those or opt a Node in.
 The policies do not check how long a Node has been Unknown, whether its machine is gone, or how many Nodes are affected.
 If the preset kubernetes is enforced, any agent's token can also delete the Leases of Nodes (see objects.yaml), which can make them Unknown.
 */}}

@@ -6,7 +6,7 @@ namespace if it has one.
 Without the policy, a stolen token could delete all of those objects, because RBAC knows nothing of label selectors.
 
 With it, the token can still delete every object that matches the namespace and the label selector of a target, even if the object
-belongs to a live node. It cannot delete an object that has finalizers or the annotation unstale.dev/keep. All targets of the
+belongs to a live node. It cannot delete an object that has finalizers or the annotation unstale.dev/keep=true. All targets of the
 resource count, whether or not they are enforced, except for those with reportOnly.
 */}}
 {{- if .Values.admissionPolicies.enabled }}
