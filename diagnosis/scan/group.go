@@ -34,7 +34,7 @@ func (e *evidence) exists(name string) bool {
 type grouping struct {
 	evidence
 	deleted    sets.Set[string]    // the names and aliases of deleted nodes
-	stuckNames sets.Set[string]    // the names in found.Nodes
+	stuckNames sets.Set[string]    // the names in found.Nodes, except for aliases in templates
 	fullNames  map[string][]string // by hostname or short name
 	// exactNames holds the names that deleted Nodes are known to have had. It leaves out their aliases, which can also mean
 	// something else, such as a node pool, and the names in the affinity of volumes, which are hostname labels.
@@ -48,10 +48,12 @@ type grouping struct {
 // groupByNode returns a grouping with a node for each one that is deleted or stuck, and for the name only, if that is set.
 func groupByNode(e evidence, only string) *grouping {
 	g := &grouping{evidence: e, stuckNames: sets.New[string](), nodes: []*Node{}, byName: map[string]*Node{}}
-	for _, node := range e.found.Nodes {
-		g.stuckNames.Insert(node.Name)
-	}
 	g.deleted, g.fullNames = e.deletedNames()
+	for _, node := range e.found.Nodes {
+		if !g.isAliasInTemplate(&node) {
+			g.stuckNames.Insert(node.Name)
+		}
+	}
 	names := g.deleted.Clone()
 	if only != "" && !e.exists(only) {
 		names.Insert(only)
@@ -68,6 +70,10 @@ func groupByNode(e evidence, only string) *grouping {
 		}
 	}
 	for _, stuckNode := range e.found.Nodes {
+		if g.isAliasInTemplate(&stuckNode) {
+			g.addAliasInTemplate(stuckNode, only)
+			continue
+		}
 		node := g.nodeOf(stuckNode.Name)
 		stuckNode.Name = node.Name
 		if stuckNode.State == stuck.NotFound && node.State == stuck.Deleted {
@@ -77,11 +83,30 @@ func groupByNode(e evidence, only string) *grouping {
 		stuckNode.Blocks = append(stuckNode.Blocks, node.Blocks...)
 		node.Node = stuckNode
 	}
-	if only != "" {
+	if only != "" && g.only == nil {
 		g.only = g.nodeOf(only)
 	}
 	g.exactNames = g.findExactNames()
 	return g
+}
+
+// isAliasInTemplate reports whether a name is stuck only because a workload binds its pods to an existing Node's alias.
+func (g *grouping) isAliasInTemplate(n *stuck.Node) bool {
+	hasFinalizers := func(p stuck.Pod) bool { return len(p.Finalizers) > 0 }
+	return n.State == stuck.NotFound && !slices.ContainsFunc(n.Pods, hasFinalizers) && g.exists(n.Name) && !g.deleted.Has(n.Name)
+}
+
+// addAliasInTemplate adds a node with only the pods, because any other state under the alias belongs to the existing Node. It adds
+// none while that Node is down, so that its own steps come first.
+func (g *grouping) addAliasInTemplate(n stuck.Node, only string) {
+	if g.found.IsDown(g.lookup(n.Name).Node) {
+		return
+	}
+	node := &Node{Node: n}
+	g.nodes = append(g.nodes, node)
+	if n.Name == only {
+		g.only = node
+	}
 }
 
 // deletedNames returns the names and aliases that belong to deleted nodes, and the names of those nodes by hostname label.

@@ -79,6 +79,19 @@ func TestGroupByNode(t *testing.T) {
 		"pod that is bound to the alias of a Node": {
 			found: stuck.Result{Nodes: []stuck.Node{withPod("host-1", stuck.Deleted)}}, want: []string{"host-1 Deleted: pod"},
 		},
+		"template with the alias of a Node": {
+			found: stuck.Result{Nodes: []stuck.Node{withPod("host-1", stuck.NotFound)}, Storage: []storage.Finding{volume(verdict.NodeAffinityMismatch, "host-1")}},
+			want:  []string{"host-1 NotFound: pod", "live-1 Exists: volume"},
+		},
+		"one alias in a template has only its pods": {
+			only: "host-1", items: itemsOf(v1alpha1.Live, "host-1"), found: stuck.Result{Nodes: []stuck.Node{withPod("host-1", stuck.NotFound)}},
+			want: []string{"host-1 NotFound: pod"},
+		},
+		"one alias in a template, whose Node is down": {
+			only: "host-1", items: itemsOf(v1alpha1.Live, "host-1"),
+			found: stuck.Result{Nodes: []stuck.Node{withPod("host-1", stuck.NotFound), {Name: "live-1", State: stuck.Unknown}}},
+			want:  []string{"live-1 Unknown: host-1="}, wantSearched: "host-1 live-1",
+		},
 		"pod that proves no deletion": {
 			found: stuck.Result{Nodes: []stuck.Node{withPod("typo-1", stuck.NotFound)}}, want: []string{"typo-1 NotFound: pod"},
 		},

@@ -184,6 +184,14 @@ func markRenamedHosts(machines []*machine) {
 	}
 }
 
+// IsDown reports whether a Node of this name exists, and is Unknown or NotReady.
+func (r *Result) IsDown(name string) bool {
+	if n := r.Others[name]; n != nil {
+		return n.State.IsDown()
+	}
+	return slices.ContainsFunc(r.Nodes, func(n Node) bool { return n.Name == name && n.State.IsDown() })
+}
+
 // AddLock records that an existing Node holds a lock. The lock counts as blocked once the Node has not been Ready for longer
 // than a reboot takes, and the Node is then in Nodes.
 func (r *Result) AddLock(name string, lock Blocked) {

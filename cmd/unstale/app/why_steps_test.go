@@ -86,6 +86,15 @@ func TestWhyDuringIncident(t *testing.T) {
 		framework.Equal(t, step("renamed").Action, stuck.CheckRenamedHost)
 		framework.Equal(t, step("partner").Action, stuck.CheckRenamedHost)
 
+		// A template has the short name of a Node. If that Node is down, its own step comes first.
+		for name, ready := range map[string]string{"up": "True", "down": "False"} {
+			node(name+".example", ready, time.Hour)
+			f.applyLabeled("v1", "Pod", "pinned-"+name, "ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: u, controller: true}]",
+				"spec: {nodeName: "+name+", containers: [{name: c, image: none}]}")
+		}
+		framework.Equal(t, step("up").Action, stuck.RemoveNodeName)
+		framework.Equal(t, step("down").Action, stuck.RepairMachine)
+
 		node("short", "Unknown", 2*time.Hour)
 		member("short", "short")
 		localVolume("of-short", "short.example")

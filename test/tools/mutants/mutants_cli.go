@@ -105,6 +105,8 @@ var cliMutants = []mutant{
 		"diagnosis/advice/rules.go", "case f.mustStayOn() &&", "case false &&"},
 	{"any value of the keep annotation but false protects storage", cli, "TestKeepAnnotationSilencesStorageThatBlocksNothing",
 		"diagnosis/storage/inventory.go", "document.Keeps(a.Keep)", `document.Keeps(a.Keep) && *a.Keep != ""`},
+	{"a template's alias takes no state from its Node", scan, "TestGroupByNode",
+		"diagnosis/scan/group.go", "if !g.isAliasInTemplate(&node) {", "if true {"},
 	{"every rule spares the control plane", steps, "TestEveryRuleSparesTheControlPlane/{labeled:true_size:1_othersReady:0_stopped:0_renamed:_slice:}",
 		"diagnosis/advice/rules.go", "case f.mustStayOn() &&", "case f.mustStayOn() && rule.requirement&machineOff != 0 &&"},
 	{"a terminating Node that the control plane needs stays on", steps, "TestNextStep/last_server_is_deleted",
