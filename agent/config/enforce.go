@@ -137,8 +137,8 @@ func rejectEnforced(cfg *Config, forbidden sets.Set[string], format string) fiel
 			continue
 		}
 		edit := fmt.Sprintf("remove %q from enforce", name)
-		if !covered.Equal(choices[name]) {
-			edit = fmt.Sprintf("replace %q in enforce with the other targets that it covers", name)
+		if others := choices[name].Difference(forbidden); others.Len() > 0 {
+			edit = fmt.Sprintf("replace %q in enforce with the other targets that it covers (%s)", name, strings.Join(sets.List(others), ", "))
 		}
 		detail := fmt.Sprintf(format, strings.Join(sets.List(covered), ", "), edit)
 		allErrs = append(allErrs, field.Invalid(field.NewPath("enforce").Index(i), name, detail))

@@ -164,7 +164,7 @@ func TestEnforcedTablesNeedRuntime(t *testing.T) {
 		"BPF map":           {body: "enforce: [endpoints]" + tables, want: []string{"(endpoints)"}},
 		"preset":            {body: "enforce: [azure-npm]" + npm, want: []string{"(npm-pods)", `remove "azure-npm"`}},
 		"table of a preset": {body: "enforce: [npm-pods]" + npm, want: []string{`remove "npm-pods"`}},
-		"wildcard":          {body: "enforce: ['*']" + npm + tables, want: []string{"(endpoints, members, npm-pods)", `replace "*"`}},
+		"wildcard":          {body: "enforce: ['*']" + npm + tables, want: []string{"(endpoints, members, npm-pods)", `replace "*"`, "(conntrack, hns, nfd-"}},
 		"paused":            {body: "enforce: [members]\npaused: true" + tables, want: []string{"(members)"}},
 
 		"with a runtime":           {body: "enforce: ['*']" + npm + "\nkernel: {runtimeEndpoint: /run/cri.sock, " + set + ", " + bpfMap + "}"},

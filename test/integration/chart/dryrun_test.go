@@ -53,7 +53,7 @@ func testDryRun(t *testing.T, s *apiserver.Server) {
 // dryRunChart renders the chart with various values, and submits each result to the server as a dry run.
 func dryRunChart(t *testing.T, s *apiserver.Server) {
 	everyPreset := func(enforce string) string {
-		return fmt.Sprintf("config: {presets: [%s], enforce: [%s]}", strings.Join(allPresetNames(), ", "), enforce)
+		return fmt.Sprintf("config: {presets: [%s], enforce: [%s], kernel: {runtimeEndpoint: /run/a}}", strings.Join(allPresetNames(), ", "), enforce)
 	}
 	tests := []struct {
 		name   string

@@ -1,6 +1,7 @@
 {{- /*
 Rejects the values that only the chart cannot support, and mistakes in what may be removed, because hooks can be skipped. The
-schema and validate-job.yaml check the rest, including whether a lock may be enforced beside node recovery.
+schema and validate-job.yaml check the rest, including whether a lock may be enforced beside node recovery, and a table
+without a container runtime.
 */}}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- $config := $settings.config }}
