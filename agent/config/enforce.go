@@ -107,7 +107,6 @@ func validateEnforcedLocks(cfg *Config) field.ErrorList {
 			locks.Insert(target.Name)
 		}
 	}
-
 	return rejectEnforced(cfg, locks, "agents may not release a lock (%s) while nodeRecovery deletes Nodes with confirm: Label. "+
 		"If a bad update broke the lock's holder, the agents would delete its Node and release the lock, and the update could break the next node. "+
 		"Either remove nodeRecovery.prune, or %s, and release the lock by hand when needed")

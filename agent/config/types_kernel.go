@@ -17,7 +17,7 @@ type Kernel struct {
 	StateDir string `json:"stateDir"`
 	// RuntimeEndpoint is the CRI socket, such as unix:///run/containerd/containerd.sock, that verifies that no sandbox
 	// holds a released IP. Required if enforce covers an ipset or a BPF map. If empty, the check is skipped, and a pod that
-	// loses its sandbox keeps its connections. It is ignored on Windows.
+	// loses its sandbox can keep its connections. It is ignored on Windows.
 	RuntimeEndpoint string `json:"runtimeEndpoint"`
 	// PodIPAnnotations lists the pod annotations that hold pod IPs. Defaults to cni.projectcalico.org/podIP and
 	// vpc.amazonaws.com/pod-ips.

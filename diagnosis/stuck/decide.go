@@ -93,11 +93,9 @@ const (
 
 // sectionOf decides whether a node needs attention. The first case that matches wins.
 func (c *cluster) sectionOf(n *Node) section {
-	hasFinalizers := func(p Pod) bool { return len(p.Finalizers) > 0 }
+	lasts := func(p Pod) bool { return len(p.Finalizers) > 0 || keepsReturning(p) }
 	switch {
-	case n.State == NotFound && slices.ContainsFunc(n.Pods, keepsReturning):
-		return listed
-	case n.State == NotFound && !slices.ContainsFunc(n.Pods, hasFinalizers):
+	case n.State == NotFound && !slices.ContainsFunc(n.Pods, lasts):
 		return absent
 	case n.State == Deleted && len(n.Pods) == 0:
 		return absent

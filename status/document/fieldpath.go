@@ -56,7 +56,7 @@ func cutBracketedSegment(text string, position int) (segment, rest string, err e
 	case segment == "":
 		return "", "", fmt.Errorf("nothing between the brackets at character %d", position)
 	case segment == "*": // any other segment with an asterisk can be a real key, such as *.example.com
-		return "", "", wildcardError(position + 1)
+		return cutPlainSegment(segment, position+1) // for its error
 	case strings.ContainsAny(segment, `"'`):
 		return "", "", fmt.Errorf("the segment in brackets at character %d needs no quotes", position)
 	}
@@ -76,16 +76,12 @@ func cutPlainSegment(text string, position int) (segment, rest string, err error
 		return "", "", fmt.Errorf("a name is missing at character %d", position)
 	}
 	if i := strings.IndexByte(segment, '*'); i >= 0 {
-		return "", "", wildcardError(position + i)
+		return "", "", fmt.Errorf("character %d is a wildcard, which is not supported; list each path separately", position+i)
 	}
 	if i := strings.IndexFunc(segment, needsBrackets); i >= 0 {
 		return "", "", fmt.Errorf("character %d is not allowed in a plain name; put the segment in brackets", position+i)
 	}
 	return segment, rest, nil
-}
-
-func wildcardError(position int) error {
-	return fmt.Errorf("character %d is a wildcard, which is not supported; list each path separately", position)
 }
 
 // needsBrackets reports whether r is valid only in a bracketed segment.
