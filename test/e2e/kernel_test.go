@@ -38,6 +38,8 @@ type tables struct {
 // newTables creates the empty tables, which the Helm values tell the agent to clean. It removes the BPF map when the test ends.
 func newTables(t testing.TB, m *machine) *tables {
 	t.Helper()
+	// The agent scrubs a cluster-scoped table only within the Node's pod CIDR.
+	m.kubectl(t, "patch", "node", m.name(), "--patch", fmt.Sprintf(`{"spec": {"podCIDR": %q}}`, m.podCIDR()))
 	runCommand(t, m.containerd.Command("ipset", "-exist", "create", "members", "hash:net"))
 	runCommand(t, m.containerd.Command("ipset", "flush", "members"))
 
@@ -182,8 +184,6 @@ func TestSandboxLoss(t *testing.T) {
 	c := useCluster(t)
 	m := c.machines[1]
 	m.waitForConntrackTimestamps(t)
-	// The agent scrubs a cluster-scoped table only within the Node's pod CIDR.
-	c.kubectl(t, "patch", "node", m.name(), "--patch", fmt.Sprintf(`{"spec": {"podCIDR": %q}}`, m.podCIDR()))
 	kernelTables := newTables(t, m)
 	originalIP := m.runPod(t, "first")
 	kernelTables.add(t, originalIP)
@@ -281,7 +281,6 @@ func (m *machine) serveEndlessImage(t testing.TB) (image string, isPulled *atomi
 func TestIPReuseDuringImagePull(t *testing.T) {
 	c := useCluster(t)
 	m := c.machines[1]
-	c.kubectl(t, "patch", "node", m.name(), "--patch", fmt.Sprintf(`{"spec": {"podCIDR": %q}}`, m.podCIDR()))
 	kernelTables := newTables(t, m)
 	image, isPulled, stopRegistry := m.serveEndlessImage(t)
 	reusedIP, unusedIP := m.runPod(t, "old-1"), m.runPod(t, "old-2")

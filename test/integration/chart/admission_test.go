@@ -43,6 +43,7 @@ func jsonPatchRequest(path, ops string) dryRunRequest { return patchRequest(path
 const (
 	reportPath       = "/apis/unstale.dev/v1alpha1/sweepreports/unstale"
 	reportStatusPath = reportPath + "/status"
+	nodesPath        = "/api/v1/nodes/"
 	topologiesPath   = "/apis/topology.node.k8s.io/v1alpha2/noderesourcetopologies"
 
 	// addOutOfServiceTaint is the JSON Patch operation that adds a pruner's taint to a Node.
@@ -109,9 +110,10 @@ func createTestNodes(t *testing.T, c *cluster) testNodes {
 	c.CreateNode(t, nodes.healthy, optIn)
 	c.CreateNode(t, nodes.controlPlane, map[string]string{"unstale.dev/removable": "true", "node-role.kubernetes.io/control-plane": ""})
 	c.CreateNode(t, nodes.microK8s, map[string]string{"unstale.dev/removable": "true", "node.kubernetes.io/microk8s-controlplane": "microk8s-controlplane"})
-	const keptNode = `{apiVersion: v1, kind: Node, metadata: {name: %s, annotations: {unstale.dev/keep: "true"}}, spec: {%s}}`
+	const keptNode = `{apiVersion: v1, kind: Node, metadata: {name: %s, annotations: {unstale.dev/keep: "true"}},
+  spec: {taints: [{key: node.kubernetes.io/out-of-service, value: unstale, effect: NoExecute}]}}`
 	c.CreateNode(t, nodes.keptAndTainted, optIn)
-	c.Apply(t, "", fmt.Sprintf(keptNode, nodes.keptAndTainted, "taints: [{key: node.kubernetes.io/out-of-service, value: unstale, effect: NoExecute}]"))
+	c.Apply(t, "", fmt.Sprintf(keptNode, nodes.keptAndTainted))
 
 	// nodes.live and nodes.controlPlane get the same failed status as nodes.unknown, so that only their labels protect
 	// them from a pruner. For cleanup, nodes.live still counts as live, because its Node exists.
@@ -351,6 +353,13 @@ spec: {}
 	}
 }
 
+// deleteNodeRequest returns the deletion of a Node, with the preconditions that the policy requires.
+func deleteNodeRequest(t *testing.T, c *cluster, name string) dryRunRequest {
+	t.Helper()
+	node := c.Get(t, apiserver.Nodes, "", name)
+	return deleteRequest(nodesPath+name, deleteOptions(`"uid":%q,"resourceVersion":%q`, node.GetUID(), node.GetResourceVersion()))
+}
+
 // keepAttempts returns an attempt for each kind of removal and each spelling of the keep annotation. The policies must deny it
 // exactly if the Go code keeps the object.
 func keepAttempts(t *testing.T, c *cluster, namespace string) (attempts []attempt) {
@@ -367,17 +376,16 @@ func keepAttempts(t *testing.T, c *cluster, namespace string) (attempts []attemp
 		topology := c.Apply(t, "", fmt.Sprintf(topologyManifest, metadata))[0]
 		c.CreateNode(t, name, map[string]string{"unstale.dev/removable": "true"})
 		c.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+metadata+"}\nstatus: {conditions: [{type: Ready, status: Unknown}]}")
-		node := c.Get(t, apiserver.Nodes, "", name)
 
 		add := func(action, wantOfAgent string, request dryRunRequest) {
 			attempts = append(attempts, attempt{name: fmt.Sprintf("%s with keep=%q", action, value), agent: wantOfAgent, pruner: want, request: request})
 		}
-		resources, nodePath := "/apis/chart.test/v1/namespaces/"+namespace, "/api/v1/nodes/"+name
+		resources := "/apis/chart.test/v1/namespaces/" + namespace
 		add("remove an entry", want, jsonPatchRequest(resources+"/widgets/"+name+"/status", removeOps("/status/nodes/gone")))
 		add("remove a label", want, jsonPatchRequest(resources+"/gizmos/"+name, removeOps("/metadata/labels/gone~1ready")))
 		add("delete an object", want, deleteWithUID(topologiesPath+"/"+name, topology.GetUID()))
-		add("taint a Node", deniedByRBAC, jsonPatchRequest(nodePath, addOutOfServiceTaint))
-		add("delete a Node", deniedByRBAC, deleteRequest(nodePath, deleteOptions(`"uid":%q,"resourceVersion":%q`, node.GetUID(), node.GetResourceVersion())))
+		add("taint a Node", deniedByRBAC, jsonPatchRequest(nodesPath+name, addOutOfServiceTaint))
+		add("delete a Node", deniedByRBAC, deleteNodeRequest(t, c, name))
 	}
 	return attempts
 }
@@ -386,12 +394,6 @@ func keepAttempts(t *testing.T, c *cluster, namespace string) (attempts []attemp
 // have failed, must be opted in, and for a deletion must not be part of the control plane.
 func nodeAttempts(t *testing.T, c *cluster, nodes testNodes) []attempt {
 	t.Helper()
-	const nodesPath = "/api/v1/nodes/"
-	deleteNode := func(name string) dryRunRequest {
-		node := c.Get(t, apiserver.Nodes, "", name)
-		options := deleteOptions(`"uid":%q,"resourceVersion":%q`, node.GetUID(), node.GetResourceVersion())
-		return deleteRequest(nodesPath+name, options)
-	}
 	// nodes.live has failed just like nodes.unknown, but is not opted in.
 	return []attempt{
 		{
@@ -404,7 +406,7 @@ func nodeAttempts(t *testing.T, c *cluster, nodes testNodes) []attempt {
 			name:    "delete an opted-in Unknown Node",
 			agent:   deniedByRBAC,
 			pruner:  allowed,
-			request: deleteNode(nodes.unknown),
+			request: deleteNodeRequest(t, c, nodes.unknown),
 		},
 		{
 			name:    "delete a Node without preconditions",
@@ -446,25 +448,25 @@ func nodeAttempts(t *testing.T, c *cluster, nodes testNodes) []attempt {
 			name:    "delete a healthy Node",
 			agent:   deniedByRBAC,
 			pruner:  deniedByPolicy,
-			request: deleteNode(nodes.healthy),
+			request: deleteNodeRequest(t, c, nodes.healthy),
 		},
 		{
 			name:    "delete a Node that is not opted in",
 			agent:   deniedByRBAC,
 			pruner:  deniedByPolicy,
-			request: deleteNode(nodes.live),
+			request: deleteNodeRequest(t, c, nodes.live),
 		},
 		{
 			name:    "delete a control plane Node",
 			agent:   deniedByRBAC,
 			pruner:  deniedByPolicy,
-			request: deleteNode(nodes.controlPlane),
+			request: deleteNodeRequest(t, c, nodes.controlPlane),
 		},
 		{
 			name:    "delete a server of MicroK8s",
 			agent:   deniedByRBAC,
 			pruner:  deniedByPolicy,
-			request: deleteNode(nodes.microK8s),
+			request: deleteNodeRequest(t, c, nodes.microK8s),
 		},
 		{
 			name:    "cordon a Node",

@@ -52,16 +52,16 @@ func testDryRun(t *testing.T, s *apiserver.Server) {
 
 // dryRunChart renders the chart with various values, and submits each result to the server as a dry run.
 func dryRunChart(t *testing.T, s *apiserver.Server) {
-	everyPreset := func(enforce string) string {
-		return fmt.Sprintf("config: {presets: [%s], enforce: [%s], kernel: {runtimeEndpoint: /run/a}}", strings.Join(allPresetNames(), ", "), enforce)
+	everyPreset := func(fields string) string {
+		return fmt.Sprintf("config: {presets: [%s], %s}", strings.Join(allPresetNames(), ", "), fields)
 	}
 	tests := []struct {
 		name   string
 		values string
 	}{
 		{name: "defaults"},
-		{name: "every preset", values: everyPreset("")},
-		{name: "every preset, enforced", values: everyPreset("'*'")},
+		{name: "every preset", values: everyPreset("enforce: []")},
+		{name: "every preset, enforced", values: everyPreset("enforce: ['*'], kernel: {runtimeEndpoint: /run/a}")},
 		{name: "all features", values: allFeaturesValues},
 		{name: "all features, enforced", values: allFeaturesValues + enforceEverything},
 		{name: "optional features disabled", values: `
