@@ -14,7 +14,7 @@ import (
 // ReadHost lists the IPs and host routes in the caller's network namespace. On error, the result holds whatever
 // was read up to that point.
 func ReadHost() (HostState, error) {
-	host := HostState{IPs: map[netip.Addr]string{}, Routes: map[netip.Addr]string{}}
+	host := HostState{IPs: map[netip.Addr]string{}, SandboxIPs: map[netip.Addr]string{}}
 
 	links, err := netlink.LinkList()
 	if err != nil {
@@ -39,7 +39,7 @@ func ReadHost() (HostState, error) {
 	err = netlink.RouteListFilteredIter(netlink.FAMILY_ALL, &netlink.Route{}, 0, func(route netlink.Route) bool {
 		if ip, ok := hostRouteDestination(&route); ok {
 			// The interface has no name if it was created after the links were listed.
-			host.Routes[ip] = cmp.Or(namesByIndex[route.LinkIndex], fmt.Sprint("if", route.LinkIndex))
+			host.SandboxIPs[ip] = cmp.Or(namesByIndex[route.LinkIndex], fmt.Sprint("if", route.LinkIndex))
 		}
 		return true
 	})

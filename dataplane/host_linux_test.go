@@ -29,7 +29,7 @@ route add default dev veth0
 	host, err := dataplane.ReadHost()
 	testutil.NoError(t, err)
 	want := map[netip.Addr]string{testutil.IP("10.1.0.1"): "veth0", testutil.IP("fd00::1"): "veth0"}
-	if !maps.Equal(host.Routes, want) {
-		t.Errorf("got routes %v, want %v", host.Routes, want)
+	if !maps.Equal(host.SandboxIPs, want) {
+		t.Errorf("got routes %v, want %v", host.SandboxIPs, want)
 	}
 }

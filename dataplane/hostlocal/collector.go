@@ -182,8 +182,8 @@ func decide(r reservation, pods []podip.Pod, host dataplane.HostState, unusedSin
 		return verdict.Keep.Because(verdict.IPInUse, "pod "+pods[holder].PodRef.String()+" has the IP")
 	case host.IPs[r.ip] != "":
 		return verdict.Keep.Because(verdict.IPInUse, "interface "+host.IPs[r.ip]+" has the IP")
-	case host.Routes[r.ip] != "":
-		return verdict.Keep.Because(verdict.SandboxExists, "the host routes the IP to interface "+host.Routes[r.ip])
+	case host.SandboxIPs[r.ip] != "":
+		return verdict.Keep.Because(verdict.SandboxExists, "the host routes the IP to interface "+host.SandboxIPs[r.ip])
 	case now.Sub(unusedSince) < GracePeriod:
 		return verdict.Wait.Because(verdict.GracePeriodActive, "the container runtime does not list the sandbox, but may be creating it")
 	}

@@ -57,7 +57,7 @@ func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Rele
 		return &Claim{Reason: verdict.SandboxExists, Owner: owner}
 	}
 	// Routed CNI plugins create a host route for each sandbox.
-	if link := live.network.Routes[e.IP]; link != "" {
+	if link := live.network.SandboxIPs[e.IP]; link != "" {
 		return &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox routed through interface " + link}
 	}
 	if e.Endpoint != "" {

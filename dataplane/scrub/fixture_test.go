@@ -378,8 +378,8 @@ func (f *fixture) readHost() (dataplane.HostState, error) {
 		return dataplane.HostState{}, f.hostErr
 	}
 	return dataplane.HostState{
-		IPs:    maps.Clone(f.host.IPs),
-		Routes: f.host.Routes,
+		IPs:        maps.Clone(f.host.IPs),
+		SandboxIPs: f.host.SandboxIPs,
 	}, nil
 }
 

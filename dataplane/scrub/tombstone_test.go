@@ -121,7 +121,7 @@ func (f *fixture) useSandbox(spec string) {
 
 // routeWebIP adds a host route to webIP, as a CNI plugin does for a sandbox.
 func (f *fixture) routeWebIP(link string) {
-	f.updateHost(func(host *dataplane.HostState) { host.Routes = map[netip.Addr]string{testutil.IP(webIP): link} })
+	f.updateHost(func(host *dataplane.HostState) { host.SandboxIPs = map[netip.Addr]string{testutil.IP(webIP): link} })
 }
 
 // TestRestoreForSuccessor verifies which sets the Scrubber restores when a pod gets a removed IP. Pod A, in namespace

@@ -16,7 +16,7 @@ var dataplaneMutants = []mutant{
 	{"a host IP keeps its reservation", hostlocal, "TestRule",
 		"dataplane/hostlocal/collector.go", "case host.IPs[r.ip] != \"\":", "case false:"},
 	{"a route keeps a reservation", hostlocal, "TestRule",
-		"dataplane/hostlocal/collector.go", "case host.Routes[r.ip] != \"\":", "case false:"},
+		"dataplane/hostlocal/collector.go", "case host.SandboxIPs[r.ip] != \"\":", "case false:"},
 	{"Report mode keeps reservations", hostlocal, "TestRule",
 		"dataplane/hostlocal/collector.go", " && c.Enforce", ""},
 	{"a reservation is logged before its removal", hostlocal, "TestRule",
