@@ -229,7 +229,8 @@ bench-kernel: build controlplane ## Benchmark the kernel tables (requires root; 
 	@$(CONTROLPLANE) UNSTALE="$(CURDIR)/bin/unstale" go test -tags=grpcnotrace,kernel -p 1 -run '^$$' -bench . $(ARGS) \
 		./dataplane/ipset ./dataplane/conntrack ./dataplane/bpfmap ./test/integration/netpol
 
-mutants: controlplane ## Verify that a test fails when a safety check is removed
+mutants: controlplane ## Verify that a test fails when a safety check is removed (some checks require root)
+	@if [ "$$(id -u)" = 0 ]; then test/tools/preflight.sh root ip ipset; fi
 	@$(CONTROLPLANE) go run ./test/tools/mutants $(ARGS)
 
 fuzz: ## Run each fuzz target for FUZZTIME (default 10m)

@@ -1,6 +1,6 @@
 // Command mutants verifies that a test covers each safety check. It disables one check at a time with a build overlay,
 // and exits with status 1 if the check's test still passes. An optional argument selects the mutants whose name or test
-// package contains it. It must run in the repository root.
+// package contains it. Without root, it skips the mutants whose test has the build tag kernel. It must run in the repository root.
 package main
 
 import (
@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"time"
 )
@@ -24,6 +25,11 @@ type mutant struct {
 	file, original, replacement string
 }
 
+var (
+	isRoot           = os.Geteuid() == 0
+	kernelConstraint = regexp.MustCompile(`^//go:build (.* )?kernel\n`)
+)
+
 func main() {
 	check := flag.Bool("check", false, "only verify that each mutant applies to the source, and that its test exists")
 	flag.Parse()
@@ -31,7 +37,8 @@ func main() {
 	if *check {
 		for _, m := range mutants {
 			_, applyErr := m.apply()
-			err = errors.Join(err, applyErr, m.findTest())
+			_, findErr := m.findTest()
+			err = errors.Join(err, applyErr, findErr)
 		}
 	} else {
 		err = run(flag.Arg(0))
@@ -47,12 +54,21 @@ func main() {
 func run(filter string) error {
 	var selected []mutant
 	for _, m := range mutants {
-		if strings.Contains(m.name, filter) || strings.Contains(m.pkg, filter) {
-			selected = append(selected, m)
+		if !strings.Contains(m.name, filter) && !strings.Contains(m.pkg, filter) {
+			continue
 		}
+		source, err := m.findTest()
+		if err != nil {
+			return err
+		}
+		if kernelConstraint.Match(source) && !isRoot {
+			fmt.Printf("skipped  %s (requires root)\n", m.name)
+			continue
+		}
+		selected = append(selected, m)
 	}
 	if len(selected) == 0 {
-		return fmt.Errorf("no mutant matches %q", filter)
+		return fmt.Errorf("no mutant that can run here matches %q", filter)
 	}
 	if err := checkBaseline(selected); err != nil {
 		return err
@@ -94,7 +110,11 @@ func checkBaseline(selected []mutant) error {
 
 // goTest runs go test until the first failure, and returns its combined output.
 func goTest(args ...string) ([]byte, error) {
-	return exec.Command("go", append([]string{"test", "-failfast", "-vet=off"}, args...)...).CombinedOutput()
+	flags := []string{"test", "-failfast", "-vet=off"}
+	if isRoot {
+		flags = append(flags, "-tags=grpcnotrace,kernel")
+	}
+	return exec.Command("go", append(flags, args...)...).CombinedOutput()
 }
 
 // testPattern returns a -run pattern that matches exactly the mutant's test. go test matches each level of a subtest's
@@ -118,17 +138,17 @@ func (m *mutant) expectFailure(dir string) error {
 	return nil
 }
 
-// findTest returns an error unless the mutant's package declares its top-level test.
-func (m *mutant) findTest() error {
+// findTest returns the content of the file that declares the mutant's top-level test.
+func (m *mutant) findTest() ([]byte, error) {
 	name, _, _ := strings.Cut(m.test, "/")
 	files, _ := filepath.Glob(filepath.Join(m.pkg, "*_test.go"))
 	for _, file := range files {
 		source, err := os.ReadFile(file)
 		if err != nil || bytes.Contains(source, []byte("\nfunc "+name+"(")) {
-			return err
+			return source, err
 		}
 	}
-	return fmt.Errorf("%s has no %s; update the mutant in test/tools/mutants", m.pkg, name)
+	return nil, fmt.Errorf("%s has no %s; update the mutant in test/tools/mutants", m.pkg, name)
 }
 
 // apply returns the mutated content of the file.
