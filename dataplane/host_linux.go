@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ReadHost lists the IPs and host routes in the caller's network namespace. On error, the result holds whatever
-// was read up to that point.
+// ReadHost lists the IPs in the caller's network namespace, and those of the sandboxes that are attached to it. On error, the
+// result holds whatever was read up to that point.
 func ReadHost() (HostState, error) {
 	host := HostState{IPs: map[netip.Addr]string{}, SandboxIPs: map[netip.Addr]string{}}
 
@@ -36,15 +36,34 @@ func ReadHost() (HostState, error) {
 		}
 	}
 
+	hasHostRoute := map[int]bool{} // by link index
 	err = netlink.RouteListFilteredIter(netlink.FAMILY_ALL, &netlink.Route{}, 0, func(route netlink.Route) bool {
 		if ip, ok := hostRouteDestination(&route); ok {
 			// The interface has no name if it was created after the links were listed.
 			host.SandboxIPs[ip] = cmp.Or(namesByIndex[route.LinkIndex], fmt.Sprint("if", route.LinkIndex))
+			hasHostRoute[route.LinkIndex] = true
 		}
 		return true
 	})
 	if err != nil {
 		return host, fmt.Errorf("list routes: %w", err)
+	}
+
+	for _, link := range links {
+		attrs := link.Attrs()
+		// For other types, such as macvlan, ParentIndex is not the far end of the link.
+		hasPeer := link.Type() == "veth" || link.Type() == "netkit"
+		// Prefer a host route, because a pod can change its own addresses.
+		if !hasPeer || hasHostRoute[attrs.Index] {
+			continue
+		}
+		ips, err := readPeerIPs(attrs)
+		if err != nil {
+			return host, fmt.Errorf("list addresses behind interface %s: %w", attrs.Name, err)
+		}
+		for _, ip := range ips {
+			host.SandboxIPs[ip] = attrs.Name
+		}
 	}
 	return host, nil
 }

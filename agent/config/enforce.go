@@ -113,15 +113,16 @@ func validateEnforcedLocks(cfg *Config) field.ErrorList {
 }
 
 // validateEnforcedTables requires a container runtime if enforce covers an ipset or a BPF map. A kubelet reports a pod's IP only
-// after it has pulled the images, and an entry that is removed before that may never return. Conntrack and HNS need no runtime, because
-// a connection has a start time, and an HNS endpoint shows that a sandbox has the IP. As for locks, a pause makes no difference.
+// after it has pulled the images, the host's links do not show every pod, and an entry that is wrongly removed may never return.
+// Conntrack and HNS need no runtime, because a connection has a start time, and an HNS endpoint shows that a sandbox has the IP.
+// As for locks, a pause makes no difference.
 func validateEnforcedTables(cfg *Config) field.ErrorList {
 	if cfg.Kernel == nil || cfg.Kernel.RuntimeEndpoint != "" {
 		return nil
 	}
 	tables := sets.New(cfg.Kernel.IPSetAndMapNames()...)
 	return rejectEnforced(cfg, tables, "agents may not scrub an ipset or a BPF map (%s) without the container runtime. "+
-		"While a pod's image is pulled, only the runtime knows that the pod has reused an IP, so the agents could remove that pod's entries. "+
+		"While a pod's image is pulled, its status does not show that it has reused an IP, so on some networks the agents could remove that pod's entries. "+
 		"Either set kernel.runtimeEndpoint to the runtime's socket, such as unix:///run/containerd/containerd.sock, or %s")
 }
 

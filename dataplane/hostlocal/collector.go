@@ -183,7 +183,7 @@ func decide(r reservation, pods []podip.Pod, host dataplane.HostState, unusedSin
 	case host.IPs[r.ip] != "":
 		return verdict.Keep.Because(verdict.IPInUse, "interface "+host.IPs[r.ip]+" has the IP")
 	case host.SandboxIPs[r.ip] != "":
-		return verdict.Keep.Because(verdict.SandboxExists, "the host routes the IP to interface "+host.SandboxIPs[r.ip])
+		return verdict.Keep.Because(verdict.SandboxExists, "a sandbox behind interface "+host.SandboxIPs[r.ip]+" has the IP")
 	case now.Sub(unusedSince) < GracePeriod:
 		return verdict.Wait.Because(verdict.GracePeriodActive, "the container runtime does not list the sandbox, but may be creating it")
 	}

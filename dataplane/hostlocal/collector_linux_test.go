@@ -114,7 +114,7 @@ func TestRule(t *testing.T) {
 		"stopped sandbox": {change: func(f *fixture) { f.sandboxes[leakedID], f.podsErr = podip.Sandbox{}, failure }},
 		"running pod":     {change: addPod(podip.PodRunning), reason: verdict.IPInUse},
 		"host IP":         {change: func(f *fixture) { f.host.IPs = map[netip.Addr]string{leakedIP: "cni0"} }, reason: verdict.IPInUse},
-		"route":           {change: func(f *fixture) { f.host.SandboxIPs = map[netip.Addr]string{leakedIP: "veth"} }, reason: verdict.SandboxExists},
+		"behind a link":   {change: func(f *fixture) { f.host.SandboxIPs = map[netip.Addr]string{leakedIP: "veth"} }, reason: verdict.SandboxExists},
 
 		"runtime fails":         {change: func(f *fixture) { f.runtimeErr = failure }, state: v1alpha1.Unavailable},
 		"runtime lists nothing": {change: func(f *fixture) { clear(f.sandboxes) }, state: v1alpha1.Unavailable},

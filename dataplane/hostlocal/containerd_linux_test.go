@@ -25,7 +25,7 @@ import (
 	"github.com/unstale/unstale/test/framework/node"
 )
 
-// realNode has a real containerd and host-local plugin. Its Collector sees no pod IPs and no routes, so that only the
+// realNode has a real containerd and host-local plugin. Its Collector sees no pod IPs and no links, so that only the
 // runtime and the lock protect a reservation.
 type realNode struct {
 	*testing.T

@@ -11,8 +11,8 @@ import (
 )
 
 // findLocalClaim returns a possible owner of e on this node, or nil. In order of precedence, it checks host interfaces,
-// pod statuses, sandboxes, routes, HNS endpoints and pod annotations. It ignores the status and annotations of a pod that lost
-// its sandbox according to one of the given releases, because both may still list the old IP.
+// pod statuses, the runtime's sandboxes, the host's SandboxIPs, HNS endpoints and pod annotations. It ignores the status and
+// annotations of a pod that lost its sandbox according to one of the given releases, because both may still list the old IP.
 func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
 	if name, ok := live.network.IPs[e.IP]; ok {
 		return &Claim{Reason: verdict.IPInUse, Owner: "host interface " + name, Host: true}
@@ -56,9 +56,9 @@ func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Rele
 		}
 		return &Claim{Reason: verdict.SandboxExists, Owner: owner}
 	}
-	// Routed CNI plugins create a host route for each sandbox.
+	// The runtime lists a new sandbox only after the CNI plugins have written its entries, but the kernel shows its IP before that.
 	if link := live.network.SandboxIPs[e.IP]; link != "" {
-		return &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox routed through interface " + link}
+		return &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox behind interface " + link}
 	}
 	if e.Endpoint != "" {
 		return &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox attached to HNS endpoint " + e.Endpoint}

@@ -209,8 +209,8 @@ func (r *abridgedReport) add(batch TargetReport) {
 	}
 }
 
-// FindUnused returns those of the IPs that no local pod, sandbox, host interface, host route or EndpointSlice has. If one of
-// these cannot be read, it returns only the error.
+// FindUnused returns those of the IPs that no local pod, sandbox, host interface or EndpointSlice has. If one of these
+// cannot be read, it returns only the error.
 func (s *Snapshot) FindUnused(
 	ctx context.Context, ips map[netip.Addr]bool, host func() (dataplane.HostState, error), now time.Time,
 ) (map[netip.Addr]bool, error) {

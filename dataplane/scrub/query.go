@@ -133,7 +133,7 @@ func (s *sources) fetchNodeState(ctx context.Context, live *liveState, cachedPod
 	var err error
 	live.network, err = s.host()
 	if err != nil {
-		return fmt.Errorf("read host IPs and routes: %w", err)
+		return fmt.Errorf("read the host's network: %w", err)
 	}
 
 	if s.runtime != nil {

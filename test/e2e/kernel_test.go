@@ -276,15 +276,17 @@ func (m *machine) serveEndlessImage(t testing.TB) (image string, isPulled *atomi
 	return listener.Addr().String() + "/endless:1", isPulled, stop
 }
 
-// TestIPReuseDuringImagePull ends two pods, and gives the IP of one to a pod that waits for its image. The kubelet does not report
-// that IP yet, so only the container runtime shows that its entries must stay. Those of the other IP must go.
+// TestIPReuseDuringImagePull ends three pods, and reuses two of their IPs before the kubelet reports that. One goes to a pod that
+// waits for its image, and that only the container runtime shows. The other goes to a sandbox that only the kernel shows, which the
+// chart's privileges must suffice to see. The entries of both must stay, and those of the third IP must go.
 func TestIPReuseDuringImagePull(t *testing.T) {
 	c := useCluster(t)
 	m := c.machines[1]
 	kernelTables := newTables(t, m)
 	image, isPulled, stopRegistry := m.serveEndlessImage(t)
-	reusedIP, unusedIP := m.runPod(t, "old-1"), m.runPod(t, "old-2")
+	reusedIP, unlistedIP, unusedIP := m.runPod(t, "old-1"), m.runPod(t, "old-2"), m.runPod(t, "old-3")
 	kernelTables.add(t, reusedIP)
+	kernelTables.add(t, unlistedIP)
 	kernelTables.add(t, unusedIP)
 
 	// The agent is suspended while the IP changes hands, so that the grace period cannot end first on a slow machine.
@@ -293,6 +295,7 @@ func TestIPReuseDuringImagePull(t *testing.T) {
 	defer resumeAgent()
 	c.kubectl(t, "delete", "pod", "old-1")
 	c.kubectl(t, "delete", "pod", "old-2")
+	c.kubectl(t, "delete", "pod", "old-3")
 	if err := m.containerd.ResetIPAllocator(); err != nil {
 		t.Fatal(err)
 	}
@@ -303,19 +306,29 @@ func TestIPReuseDuringImagePull(t *testing.T) {
 		}
 		return nil
 	})
-	// A host route would protect the entries too, but a pod on a bridge has none. This fails if the pod got another IP.
-	runCommand(t, m.containerd.Command("ip", "route", "delete", reusedIP.String()))
+	// The pod's link would protect the entries too, but a pod with ipvlan has none on the host.
+	route := strings.Fields(runCommand(t, m.containerd.Command("ip", "route", "show", reusedIP.String()))) // IP dev LINK ...
+	if len(route) < 3 {
+		t.Fatalf("the next pod did not get the IP %s", reusedIP)
+	}
+	runCommand(t, m.containerd.Command("ip", "link", "delete", route[2]))
+	runCommand(t, m.containerd.Command("sh", "-ec", `ip netns add unlisted
+ip link add unlisted type veth peer name eth0 netns unlisted
+ip -netns unlisted address add `+unlistedIP.String()+` dev eth0`))
 	resumeAgent()
 
 	kernelTables.waitForRemoval(t, "the entries of the unused IP to be removed", unusedIP)
-	c.waitForFinding(t, reusedIP.String(), verdict.Keep, verdict.SandboxExists)
-	if got := kernelTables.tablesWith(t, reusedIP); !slices.Equal(got, []string{"members", "endpoints"}) {
-		t.Errorf("the next pod's IP is only in the tables %q, want all", got)
+	for _, ip := range []netip.Addr{reusedIP, unlistedIP} {
+		c.waitForFinding(t, ip.String(), verdict.Keep, verdict.SandboxExists)
+		if got := kernelTables.tablesWith(t, ip); !slices.Equal(got, []string{"members", "endpoints"}) {
+			t.Errorf("the reused IP %s is only in the tables %q, want all", ip, got)
+		}
 	}
 	if ip := c.kubectl(t, "get", "pod", "next", "--output=jsonpath={.status.podIP}"); ip != "" {
 		t.Errorf("the kubelet has reported the IP %s, so the test does not depend on the runtime", ip)
 	}
 
+	runCommand(t, m.containerd.Command("ip", "netns", "delete", "unlisted"))
 	stopRegistry()
 	c.kubectl(t, "delete", "pod", "next")
 	waitFor(t, "the agent to rejoin the others", func() error { return m.checkMemberCount(machineCount) })

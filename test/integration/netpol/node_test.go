@@ -165,7 +165,7 @@ func (n *node) allocatePort() int {
 
 // pod is a Pod on a node.
 type pod struct {
-	onBridge bool // the sandbox is a port of br0, and has no host route
+	onBridge bool // the sandbox is a port of br0, has no host route, and has its IP on lo
 	node     *node
 	name     string
 	uid      types.UID

@@ -16,7 +16,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// startOnBridge starts the pod's sandbox on a bridge, where no host route shows that its IP is in use.
+// startOnBridge starts a sandbox that the agent cannot see, like one on another node or without a veth pair. It is on a bridge, so
+// it has no host route, and its IP is on its loopback interface.
 func (p *pod) startOnBridge() *pod {
 	n := p.node
 	n.t.Helper()
@@ -122,7 +123,7 @@ func TestRetryingClientAndVM(t *testing.T) {
 	})
 }
 
-// TestStatusOfLiveSandboxOnBridge gives running sandboxes misleading statuses, while neither a route nor a container runtime
+// TestStatusOfLiveSandboxOnBridge gives running sandboxes misleading statuses, while neither the kernel nor a container runtime
 // shows that they exist. Only a status without both an IP and a sandbox is a release.
 func TestStatusOfLiveSandboxOnBridge(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {

@@ -70,10 +70,14 @@ func (p *pod) startSandbox() {
 			}
 			return netlink.LinkSetUp(veth)
 		}
-		return configureLink(veth.Name, gatewayIP, p.ip.AsSlice())
+		return configureLink(veth.Name, veth.Name, gatewayIP, p.ip.AsSlice())
 	}))
 	must(t, ns.Do(func() error {
-		if err := configureLink("eth0", p.ip.AsSlice(), gatewayIP); err != nil {
+		addressLink := "eth0"
+		if p.onBridge { // an address on eth0 would tell the agent that a sandbox has the IP
+			addressLink = "lo"
+		}
+		if err := configureLink("eth0", addressLink, p.ip.AsSlice(), gatewayIP); err != nil {
 			return err
 		}
 		if err := netlink.RouteAdd(&netlink.Route{Gw: gatewayIP}); err != nil {
@@ -83,13 +87,17 @@ func (p *pod) startSandbox() {
 	}))
 }
 
-// configureLink brings up a link with a local IP and a route to its peer.
-func configureLink(name string, local, peer net.IP) error {
+// configureLink brings up a link with a route to its peer. It assigns the local IP to addressLink, which may be the same link.
+func configureLink(name, addressLink string, local, peer net.IP) error {
 	link, err := netlink.LinkByName(name)
 	if err != nil {
 		return err
 	}
-	if err := netlink.AddrAdd(link, &netlink.Addr{IPNet: netlink.NewIPNet(local), Flags: syscall.IFA_F_NODAD}); err != nil {
+	holder, err := netlink.LinkByName(addressLink)
+	if err != nil {
+		return err
+	}
+	if err := netlink.AddrAdd(holder, &netlink.Addr{IPNet: netlink.NewIPNet(local), Flags: syscall.IFA_F_NODAD}); err != nil {
 		return err
 	}
 	if err := netlink.LinkSetUp(link); err != nil {

@@ -14,6 +14,7 @@ const (
 	election   = "./agent/election"
 	report     = "./agent/report"
 	recovery   = "./agent/noderecovery"
+	dataplane  = "./dataplane"
 	hostlocal  = "./dataplane/hostlocal"
 	backends   = "./dataplane/backend"
 	podip      = "./dataplane/podip"

@@ -43,7 +43,8 @@ assemble() {
 	kernel=$(apt-cache "${apt[@]}" -q=0 depends "linux-image-$arch" | sed -n 's/.*Depends: linux-image-\([0-9]\)/\1/p')
 	(cd "$work" && apt-get "${apt[@]}" download "linux-image-$kernel")
 	dpkg-deb --fsys-tarfile "$work"/linux-image-*.deb |
-		tar -x -C "$root" --wildcards './boot/vmlinuz-*' '*/modules.*' '*/kernel/net/*' '*/kernel/lib/*' '*/kernel/crypto/*' '*/veth.ko*'
+		tar -x -C "$root" --wildcards './boot/vmlinuz-*' '*/modules.*' '*/kernel/net/*' '*/kernel/lib/*' '*/kernel/crypto/*' \
+			'*/veth.ko*' '*/macvlan.ko*'
 	mv "$root/boot/vmlinuz-$kernel" "$work/image/vmlinuz"
 	depmod -b "$root" "$kernel"
 	(cd "$root" && find . | cpio --quiet -o -H newc -R 0:0) >"$work/image/root.cpio"

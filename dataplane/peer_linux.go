@@ -1,0 +1,83 @@
+package dataplane
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/netip"
+	"syscall"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+)
+
+// maxPeerIPs limits the IPs that a pod with CAP_NET_ADMIN can keep from being scrubbed by assigning them to itself. An ordinary
+// pod has up to three: one of each family, and a link-local one.
+const maxPeerIPs = 8
+
+// readPeerIPs returns the first maxPeerIPs addresses at the far end of a veth or netkit link. It is not an error if that end is
+// gone, is in the caller's own namespace or may not be read, or if the kernel is older than 4.20.
+func readPeerIPs(link *netlink.LinkAttrs) ([]netip.Addr, error) {
+	// Each link gets its own socket, because only closing it abandons a reply, which a pod can make arbitrarily long. The socket
+	// needs no timeout, because the kernel queues each part of a reply during the previous system call.
+	socket, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
+	if err != nil {
+		return nil, fmt.Errorf("open netlink socket: %w", err)
+	}
+	defer unix.Close(socket)
+
+	// Without strict checking, the kernel would ignore the namespace and the index, and list the host's own addresses.
+	err = unix.SetsockoptInt(socket, unix.SOL_NETLINK, unix.NETLINK_GET_STRICT_CHK, 1)
+	if errors.Is(err, unix.ENOPROTOOPT) {
+		return nil, nil
+	} else if err != nil {
+		return nil, fmt.Errorf("enable strict checking: %w", err)
+	}
+
+	request := nl.NewNetlinkRequest(unix.RTM_GETADDR, unix.NLM_F_DUMP)
+	request.AddData(&nl.IfAddrmsg{IfAddrmsg: unix.IfAddrmsg{Family: unix.AF_UNSPEC, Index: uint32(link.ParentIndex)}})
+	request.AddData(nl.NewRtAttr(unix.IFA_TARGET_NETNSID, nl.Uint32Attr(uint32(link.NetNsID))))
+	if _, err := unix.Write(socket, request.Serialize()); err != nil {
+		return nil, fmt.Errorf("send request: %w", err)
+	}
+
+	// NLM_F_DUMP_INTR is ignored, or a pod could fail every check by changing its addresses all the time.
+	var ips []netip.Addr
+	buffer := make([]byte, 8192) // the upper bound of the kernel's NLMSG_GOODSIZE
+	for {
+		n, err := unix.Read(socket, buffer)
+		if err != nil {
+			return nil, fmt.Errorf("receive reply: %w", err)
+		}
+		messages, err := syscall.ParseNetlinkMessage(buffer[:n])
+		if err != nil {
+			return nil, fmt.Errorf("parse reply: %w", err)
+		}
+		for _, m := range messages {
+			if m.Header.Type == unix.NLMSG_DONE || m.Header.Type == unix.NLMSG_ERROR {
+				switch errno := unix.Errno(-int32(binary.NativeEndian.Uint32(m.Data))); errno {
+				case 0, unix.EINVAL, unix.ENODEV, unix.EACCES: // complete, no such namespace, no such link, or not readable
+					return ips, nil
+				default:
+					return nil, errno
+				}
+			}
+			attrs, err := nl.ParseRouteAttrAsMap(m.Data[unix.SizeofIfAddrmsg:])
+			if err != nil {
+				return nil, fmt.Errorf("parse address: %w", err)
+			}
+			// IFA_ADDRESS is the remote end of a point-to-point address, but an ordinary IPv6 address has no IFA_LOCAL.
+			local, ok := attrs[unix.IFA_LOCAL]
+			if !ok {
+				local = attrs[unix.IFA_ADDRESS]
+			}
+			if ip, ok := netip.AddrFromSlice(local.Value); ok {
+				ips = append(ips, ip)
+			}
+			if len(ips) == maxPeerIPs {
+				return ips, nil
+			}
+		}
+	}
+}
