@@ -121,7 +121,7 @@ func (p *Plan) writePossiblyStale(out *Buffer) {
 	}
 	paragraph("This node forwards connections to these backends, but no EndpointSlice, local pod or local interface has their IP:")
 	out.Table(rows)
-	paragraph("They may be gone. That is a guess, because a Docker container, an outside server or a pod that has left its Service looks the same. " +
+	paragraph("They may be gone. That is a guess, because a Docker container, an outside server or a pod that has left its Service can look the same. " +
 		"Make sure that the IP is not one of your containers or servers, and that this command shows no pod that still runs:")
 	out.Printf("  %s | grep -wF -e %s\n", p.ListPodIPs, strings.Join(sets.List(ips), " -e "))
 	paragraph("If you are sure that a backend is gone, remove its connections, as root on this node:")
