@@ -53,7 +53,7 @@ func ReadHost() (HostState, error) {
 		attrs := link.Attrs()
 		// For other types, such as macvlan, ParentIndex is not the far end of the link.
 		hasPeer := link.Type() == "veth" || link.Type() == "netkit"
-		// Prefer a host route, because a pod can change its own addresses.
+		// Skip a routed link, because a pod can change its own addresses, but not the host's routes.
 		if !hasPeer || hasHostRoute[attrs.Index] {
 			continue
 		}

@@ -20,7 +20,7 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// The main thread never exits, so a namespace that it entered would outlive TestPeerIsGone. This keeps other goroutines off it.
+// Keep other goroutines off the main thread. It never exits, so TestPeerIsGone would wait forever for a namespace that it entered.
 func init() { runtime.LockOSThread() }
 
 // expectSandboxIPs checks that ReadHost succeeds, and reports exactly the IPs in want, each with the name of its link.
@@ -92,8 +92,8 @@ link add macvlan0 link parent netns %d type macvlan`, unix.Gettid()))
 	expectSandboxIPs(t, nil)
 }
 
-// TestReadHostPrefersHostRoute verifies that a pod behind a host route of either family gains nothing by assigning itself addresses,
-// and that its route does not hide another pod.
+// TestReadHostPrefersHostRoute verifies that the addresses behind a link with a host route of either family do not count, and that
+// such a route does not hide another pod.
 func TestReadHostPrefersHostRoute(t *testing.T) {
 	testutil.EnterNetNS(t)
 	testutil.AddSandbox(t, "routed4", "address add 10.1.0.2/32 dev eth0\naddress add 10.1.0.102/32 dev eth0")

@@ -1,7 +1,6 @@
 package dataplane
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -12,15 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxPeerIPs limits the IPs that a pod with CAP_NET_ADMIN can keep from being scrubbed by assigning them to itself. An ordinary
-// pod has up to three: one of each family, and a link-local one.
+// maxPeerIPs limits the addresses that count for one link, because a pod with CAP_NET_ADMIN can assign itself any released IP.
+// An ordinary pod has up to three: one of each family, and a link-local one.
 const maxPeerIPs = 8
 
 // readPeerIPs returns the first maxPeerIPs addresses at the far end of a veth or netkit link. It is not an error if that end is
 // gone, is in the caller's own namespace or may not be read, or if the kernel is older than 4.20.
 func readPeerIPs(link *netlink.LinkAttrs) ([]netip.Addr, error) {
 	// Each link gets its own socket, because only closing it abandons a reply, which a pod can make arbitrarily long. The socket
-	// needs no timeout, because the kernel queues each part of a reply during the previous system call.
+	// never blocks, so it needs no timeout: the kernel queues each part of a reply during the previous system call.
 	socket, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
 	if err != nil {
 		return nil, fmt.Errorf("open netlink socket: %w", err)
@@ -42,7 +41,7 @@ func readPeerIPs(link *netlink.LinkAttrs) ([]netip.Addr, error) {
 		return nil, fmt.Errorf("send request: %w", err)
 	}
 
-	// NLM_F_DUMP_INTR is ignored, or a pod could fail every check by changing its addresses all the time.
+	// Ignore NLM_F_DUMP_INTR, which marks a list that changed while it was read, or a pod could make every check fail.
 	var ips []netip.Addr
 	buffer := make([]byte, 8192) // the upper bound of the kernel's NLMSG_GOODSIZE
 	for {
@@ -56,8 +55,8 @@ func readPeerIPs(link *netlink.LinkAttrs) ([]netip.Addr, error) {
 		}
 		for _, m := range messages {
 			if m.Header.Type == unix.NLMSG_DONE || m.Header.Type == unix.NLMSG_ERROR {
-				switch errno := unix.Errno(-int32(binary.NativeEndian.Uint32(m.Data))); errno {
-				case 0, unix.EINVAL, unix.ENODEV, unix.EACCES: // complete, no such namespace, no such link, or not readable
+				switch errno := unix.Errno(-int32(nl.NativeEndian().Uint32(m.Data))); errno {
+				case 0, unix.EINVAL, unix.ENODEV, unix.EACCES: // complete, no other namespace with that ID, no such link, or not readable
 					return ips, nil
 				default:
 					return nil, errno

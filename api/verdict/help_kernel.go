@@ -34,7 +34,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "SandboxExists", Verdict: "Keep",
-			Meaning: "A sandbox might still use the IP, according to the container runtime, a host route, an address at the far end of a veth or netkit link, an HNS endpoint or the pod's conditions.",
+			Meaning: "A sandbox might still use the IP, according to the container runtime, a host route, a pod's link, an HNS endpoint or the pod's conditions.",
 		},
 		{
 			Name: "NotMember", Verdict: "Remove",

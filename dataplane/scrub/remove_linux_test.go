@@ -34,19 +34,6 @@ func (r racingTable) Remove(ctx context.Context, entries []dataplane.Entry) []da
 // the Scrubber has found the IP unused. Neither the runtime nor the API server shows that sandbox. Its entry must be there after
 // the sweep, and must go once the sandbox has failed.
 func TestSandboxStartsDuringRemoval(t *testing.T) {
-	newSet := func(t *testing.T, family string) (dataplane.Table, func(ip string)) {
-		testutil.Run(t, "", "ipset", "create", "pods", "hash:ip", "family", family)
-		return ipset.NewTable(ipset.Selector{NamePattern: "^pods$", Types: []string{"hash:ip"}}),
-			func(ip string) { testutil.Run(t, "", "ipset", "-exist", "add", "pods", ip) }
-	}
-	newMap := func(t *testing.T, keySize int) (dataplane.Table, func(ip string)) {
-		m := testutil.Must(ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: uint32(keySize), ValueSize: 1, MaxEntries: 8}))
-		t.Cleanup(func() { m.Close() })
-		pin := filepath.Join(framework.NewBPFFS(t), "pods")
-		testutil.NoError(t, m.Pin(pin))
-		return &bpfmap.Table{PinPath: pin, Layout: bpfmap.Layout{IPFields: []bpfmap.IPField{{Size: keySize}}}},
-			func(ip string) { testutil.NoError(t, m.Put(testutil.IP(ip).AsSlice(), []byte{1})) }
-	}
 	for _, test := range []struct {
 		name           string
 		reused, unused string
@@ -63,9 +50,17 @@ func TestSandboxStartsDuringRemoval(t *testing.T) {
 			var table dataplane.Table
 			var write func(ip string)
 			if test.setFamily != "" {
-				table, write = newSet(t, test.setFamily)
+				testutil.Run(t, "", "ipset", "create", "pods", "hash:ip", "family", test.setFamily)
+				table = ipset.NewTable(ipset.Selector{NamePattern: "^pods$", Types: []string{"hash:ip"}})
+				write = func(ip string) { testutil.Run(t, "", "ipset", "-exist", "add", "pods", ip) }
 			} else {
-				table, write = newMap(t, testutil.IP(test.reused).BitLen()/8)
+				keySize := testutil.IP(test.reused).BitLen() / 8
+				m := testutil.Must(ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: uint32(keySize), ValueSize: 1, MaxEntries: 8}))
+				defer m.Close()
+				pin := filepath.Join(framework.NewBPFFS(t), "pods")
+				testutil.NoError(t, m.Pin(pin))
+				table = &bpfmap.Table{PinPath: pin, Layout: bpfmap.Layout{IPFields: []bpfmap.IPField{{Size: keySize}}}}
+				write = func(ip string) { testutil.NoError(t, m.Put(testutil.IP(ip).AsSlice(), []byte{1})) }
 			}
 			expectIPs := func(when string, want ...string) {
 				t.Helper()
