@@ -49,6 +49,7 @@ func ReadHost() (HostState, error) {
 		return host, fmt.Errorf("list routes: %w", err)
 	}
 
+	var buffer replyBuffer // shared, because a node can have hundreds of links
 	for _, link := range links {
 		attrs := link.Attrs()
 		// For other types, such as macvlan, ParentIndex is not the far end of the link.
@@ -57,7 +58,7 @@ func ReadHost() (HostState, error) {
 		if !hasPeer || hasHostRoute[attrs.Index] {
 			continue
 		}
-		ips, err := readPeerIPs(attrs)
+		ips, err := readPeerIPs(attrs, &buffer)
 		if err != nil {
 			return host, fmt.Errorf("list addresses behind interface %s: %w", attrs.Name, err)
 		}

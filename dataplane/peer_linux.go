@@ -15,9 +15,12 @@ import (
 // An ordinary pod has up to three: one of each family, and a link-local one.
 const maxPeerIPs = 8
 
+// replyBuffer holds one part of a reply. Its size is the upper bound of the kernel's NLMSG_GOODSIZE.
+type replyBuffer [8192]byte
+
 // readPeerIPs returns the first maxPeerIPs addresses at the far end of a veth or netkit link. It is not an error if that end is
 // gone, is in the caller's own namespace or may not be read, or if the kernel is older than 4.20.
-func readPeerIPs(link *netlink.LinkAttrs) ([]netip.Addr, error) {
+func readPeerIPs(link *netlink.LinkAttrs, buffer *replyBuffer) ([]netip.Addr, error) {
 	// Each link gets its own socket, because only closing it abandons a reply, which a pod can make arbitrarily long. The socket
 	// never blocks, so it needs no timeout: the kernel queues each part of a reply during the previous system call.
 	socket, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
@@ -43,9 +46,8 @@ func readPeerIPs(link *netlink.LinkAttrs) ([]netip.Addr, error) {
 
 	// Ignore NLM_F_DUMP_INTR, which marks a list that changed while it was read, or a pod could make every check fail.
 	var ips []netip.Addr
-	buffer := make([]byte, 8192) // the upper bound of the kernel's NLMSG_GOODSIZE
 	for {
-		n, err := unix.Read(socket, buffer)
+		n, err := unix.Read(socket, buffer[:])
 		if err != nil {
 			return nil, fmt.Errorf("receive reply: %w", err)
 		}
@@ -62,16 +64,18 @@ func readPeerIPs(link *netlink.LinkAttrs) ([]netip.Addr, error) {
 					return nil, errno
 				}
 			}
-			attrs, err := nl.ParseRouteAttrAsMap(m.Data[unix.SizeofIfAddrmsg:])
+			attrs, err := nl.ParseRouteAttr(m.Data[unix.SizeofIfAddrmsg:])
 			if err != nil {
 				return nil, fmt.Errorf("parse address: %w", err)
 			}
 			// IFA_ADDRESS is the remote end of a point-to-point address, but an ordinary IPv6 address has no IFA_LOCAL.
-			local, ok := attrs[unix.IFA_LOCAL]
-			if !ok {
-				local = attrs[unix.IFA_ADDRESS]
+			var local []byte
+			for _, attr := range attrs {
+				if attr.Attr.Type == unix.IFA_LOCAL || attr.Attr.Type == unix.IFA_ADDRESS && local == nil {
+					local = attr.Value
+				}
 			}
-			if ip, ok := netip.AddrFromSlice(local.Value); ok {
+			if ip, ok := netip.AddrFromSlice(local); ok {
 				ips = append(ips, ip)
 			}
 			if len(ips) == maxPeerIPs {

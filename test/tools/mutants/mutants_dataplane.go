@@ -50,7 +50,9 @@ var dataplaneMutants = []mutant{
 	{"peers: IPv6 counts", dataplane, "TestReadHostPeers",
 		"dataplane/peer_linux.go", "unix.AF_UNSPEC", "unix.AF_INET"},
 	{"peers: the local end of a point-to-point address counts", dataplane, "TestReadHostPeers",
-		"dataplane/peer_linux.go", "attrs[unix.IFA_LOCAL]", "attrs[unix.IFA_ADDRESS]"},
+		"dataplane/peer_linux.go", "attr.Attr.Type == unix.IFA_LOCAL || ", ""},
+	{"peers: the remote end of a point-to-point address does not count", dataplane, "TestReadHostPeers",
+		"dataplane/peer_linux.go", " && local == nil", ""},
 	{"peers: a kernel without strict checking is not asked", dataplane, "TestReadHostWithoutStrictChecking",
 		"dataplane/peer_linux.go", "return nil, nil", "_ = err"},
 	{"peers: a kernel without strict checking is no error", dataplane, "TestReadHostWithoutStrictChecking",
@@ -62,7 +64,7 @@ var dataplaneMutants = []mutant{
 	{"peers: an unreadable namespace is no error", dataplane, "TestReadHostWithoutCapability",
 		"dataplane/peer_linux.go", ", unix.EACCES", ""},
 	{"peers: any other error fails the check", dataplane, "TestReadHostFails",
-		"dataplane/host_linux.go", "ips, err := readPeerIPs(attrs)", "ips, _ := readPeerIPs(attrs)"},
+		"dataplane/host_linux.go", "ips, err := readPeerIPs(", "ips, _ := readPeerIPs("},
 
 	// Dead Service backends.
 	{"a backend's pod is gone", backends, "TestRelease",
