@@ -122,7 +122,7 @@ func validateEnforcedTables(cfg *Config) field.ErrorList {
 	}
 	tables := sets.New(cfg.Kernel.IPSetAndMapNames()...)
 	return rejectEnforced(cfg, tables, "agents may not scrub an ipset or a BPF map (%s) without the container runtime. "+
-		"While a pod's image is pulled, its status does not show that it has reused an IP, so on some networks the agents could remove that pod's entries. "+
+		"While a pod's image is pulled, the API server does not know the pod's IP, and the node's links may not show it, so the agents could remove that pod's entries. "+
 		"Either set kernel.runtimeEndpoint to the runtime's socket, such as unix:///run/containerd/containerd.sock, or %s")
 }
 
