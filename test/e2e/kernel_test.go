@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,6 +20,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 	"github.com/unstale/unstale/test/framework/node"
 )
@@ -276,6 +278,22 @@ func (m *machine) serveEndlessImage(t testing.TB) (image string, isPulled *atomi
 	return listener.Addr().String() + "/endless:1", isPulled, stop
 }
 
+// addUnlistedSandbox gives the IP to a network namespace that the runtime does not list, and links that to the machine without a host
+// route, until the test ends.
+func (m *machine) addUnlistedSandbox(t testing.TB, ip netip.Addr) {
+	t.Helper()
+	ns, err := framework.NewNetNS()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(ns.Close)
+	runCommand(t, m.containerd.Command("ip", "link", "add", "unlisted", "type", "veth", "peer", "name", "eth0", "netns", fmt.Sprint(ns.PID())))
+	t.Cleanup(func() { runCommand(t, m.containerd.Command("ip", "link", "delete", "unlisted")) })
+	if err := ns.Do(exec.Command("ip", "address", "add", ip.String(), "dev", "eth0").Run); err != nil {
+		t.Fatalf("assign %s to the sandbox: %v", ip, err)
+	}
+}
+
 // TestIPReuseDuringImagePull ends three pods, and reuses two of their IPs before the kubelet reports that. One goes to a pod that
 // waits for its image, and that only the container runtime shows. The other goes to a sandbox that only the kernel shows, which the
 // chart's privileges must suffice to see. The entries of both must stay, and those of the third IP must go.
@@ -312,9 +330,7 @@ func TestIPReuseDuringImagePull(t *testing.T) {
 		t.Fatalf("the next pod did not get the IP %s", reusedIP)
 	}
 	runCommand(t, m.containerd.Command("ip", "link", "delete", route[2]))
-	runCommand(t, m.containerd.Command("sh", "-ec", `ip netns add unlisted
-ip link add unlisted type veth peer name eth0 netns unlisted
-ip -netns unlisted address add `+unlistedIP.String()+` dev eth0`))
+	m.addUnlistedSandbox(t, unlistedIP)
 	resumeAgent()
 
 	kernelTables.waitForRemoval(t, "the entries of the unused IP to be removed", unusedIP)
@@ -328,7 +344,6 @@ ip -netns unlisted address add `+unlistedIP.String()+` dev eth0`))
 		t.Errorf("the kubelet has reported the IP %s, so the test does not depend on the runtime", ip)
 	}
 
-	runCommand(t, m.containerd.Command("ip", "netns", "delete", "unlisted"))
 	stopRegistry()
 	c.kubectl(t, "delete", "pod", "next")
 	waitFor(t, "the agent to rejoin the others", func() error { return m.checkMemberCount(machineCount) })
