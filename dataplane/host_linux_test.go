@@ -59,13 +59,13 @@ route add default dev veth0
 // the agent's. It leaves out those of the host, of a sandbox's other links, and of the remote end of a point-to-point address.
 func TestReadHostPeers(t *testing.T) {
 	testutil.EnterNetNS(t)
-	testutil.AddSandbox(t, "dual-stack", `address add 10.1.0.2/24 dev eth0
+	framework.AddSandbox(t, "dual-stack", `address add 10.1.0.2/24 dev eth0
 address add fd00::2/64 dev eth0
 address add 10.2.0.2/32 dev lo`)
-	testutil.AddSandbox(t, "ipv6", "address add fd00::3/64 dev eth0")
-	testutil.AddSandbox(t, "point-to-point", `address add 10.1.0.4 peer 10.2.0.4 dev eth0
+	framework.AddSandbox(t, "ipv6", "address add fd00::3/64 dev eth0")
+	framework.AddSandbox(t, "point-to-point", `address add 10.1.0.4 peer 10.2.0.4 dev eth0
 address add fd00::4 peer fd02::4 dev eth0`)
-	testutil.AddSandbox(t, "empty", "")
+	framework.AddSandbox(t, "empty", "")
 	testutil.Run(t, `link add br0 up type bridge
 address add 10.1.0.1/24 dev br0
 link set dual-stack master br0
@@ -86,7 +86,7 @@ address add 10.3.0.1/24 dev local1
 // parent with the same attributes as the far end of a veth.
 func TestReadHostIgnoresParentOfMacvlan(t *testing.T) {
 	testutil.EnterNetNS(t)
-	testutil.AddSandbox(t, "veth0", fmt.Sprintf(`link add parent type bridge
+	framework.AddSandbox(t, "veth0", fmt.Sprintf(`link add parent type bridge
 address add 10.1.0.2/24 dev parent
 link add macvlan0 link parent netns %d type macvlan`, unix.Gettid()))
 	expectSandboxIPs(t, nil)
@@ -96,9 +96,9 @@ link add macvlan0 link parent netns %d type macvlan`, unix.Gettid()))
 // such a route does not hide another pod.
 func TestReadHostPrefersHostRoute(t *testing.T) {
 	testutil.EnterNetNS(t)
-	testutil.AddSandbox(t, "routed4", "address add 10.1.0.2/32 dev eth0\naddress add 10.1.0.102/32 dev eth0")
-	testutil.AddSandbox(t, "routed6", "address add fd00::3/128 dev eth0\naddress add 10.1.0.103/32 dev eth0")
-	testutil.AddSandbox(t, "unrouted", "address add 10.1.0.4/24 dev eth0")
+	framework.AddSandbox(t, "routed4", "address add 10.1.0.2/32 dev eth0\naddress add 10.1.0.102/32 dev eth0")
+	framework.AddSandbox(t, "routed6", "address add fd00::3/128 dev eth0\naddress add 10.1.0.103/32 dev eth0")
+	framework.AddSandbox(t, "unrouted", "address add 10.1.0.4/24 dev eth0")
 	testutil.Run(t, "route add 10.1.0.2/32 dev routed4\nroute add fd00::3/128 dev routed6", "ip", "-batch", "-")
 	expectSandboxIPs(t, map[string]string{"10.1.0.2": "routed4", "fd00::3": "routed6", "10.1.0.4": "unrouted"})
 }
@@ -115,15 +115,15 @@ func TestReadHostLimitsPeerIPs(t *testing.T) {
 			want[fmt.Sprint("10.1.0.", i)] = "greedy"
 		}
 	}
-	testutil.AddSandbox(t, "greedy", commands.String())
-	testutil.AddSandbox(t, "ordinary", "address add 10.2.0.1/24 dev eth0")
+	framework.AddSandbox(t, "greedy", commands.String())
+	framework.AddSandbox(t, "ordinary", "address add 10.2.0.1/24 dev eth0")
 	expectSandboxIPs(t, want)
 }
 
 // TestReadHostWithoutCapability verifies that a namespace that the caller may not read adds nothing, and is no error.
 func TestReadHostWithoutCapability(t *testing.T) {
 	testutil.EnterNetNS(t)
-	testutil.AddSandbox(t, "veth0", "address add 10.1.0.2/24 dev eth0")
+	framework.AddSandbox(t, "veth0", "address add 10.1.0.2/24 dev eth0")
 	testutil.DropCapabilities(t)
 	expectSandboxIPs(t, nil)
 }
@@ -146,7 +146,7 @@ func failSetsockopt(t *testing.T, errno unix.Errno) {
 // TestReadHostWithoutStrictChecking plays a kernel before 4.20, which would answer with the host's own addresses.
 func TestReadHostWithoutStrictChecking(t *testing.T) {
 	testutil.EnterNetNS(t)
-	testutil.AddSandbox(t, "veth0", "address add 10.1.0.2/24 dev eth0")
+	framework.AddSandbox(t, "veth0", "address add 10.1.0.2/24 dev eth0")
 	testutil.Run(t, "address add 10.1.0.1/24 dev veth0", "ip", "-batch", "-")
 	failSetsockopt(t, unix.ENOPROTOOPT)
 	expectSandboxIPs(t, nil)
@@ -155,7 +155,7 @@ func TestReadHostWithoutStrictChecking(t *testing.T) {
 // TestReadHostFails verifies that an unexpected error is not mistaken for a link without addresses.
 func TestReadHostFails(t *testing.T) {
 	testutil.EnterNetNS(t)
-	testutil.AddSandbox(t, "veth0", "address add 10.1.0.2/24 dev eth0")
+	framework.AddSandbox(t, "veth0", "address add 10.1.0.2/24 dev eth0")
 	failSetsockopt(t, unix.ENOMEM)
 	if _, err := dataplane.ReadHost(); !errors.Is(err, unix.ENOMEM) || !strings.Contains(err.Error(), "veth0") {
 		t.Errorf("got the error %v, want ENOMEM and the name of the link", err)
@@ -167,7 +167,7 @@ func TestPeerIsGone(t *testing.T) {
 	for _, gone := range []string{"link", "namespace"} {
 		t.Run(gone, func(t *testing.T) {
 			testutil.EnterNetNS(t)
-			release := testutil.AddSandbox(t, "veth0", "address add 10.1.0.2/24 dev eth0")
+			release := framework.AddSandbox(t, "veth0", "address add 10.1.0.2/24 dev eth0")
 			link := testutil.Must(netlink.LinkByName("veth0"))
 			if ips, err := dataplane.ReadPeerIPs(link.Attrs()); len(ips) != 1 || err != nil {
 				t.Fatalf("before the removal: got %v and the error %v, want one IP", ips, err)

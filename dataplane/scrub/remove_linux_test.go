@@ -77,7 +77,7 @@ func TestSandboxStartsDuringRemoval(t *testing.T) {
 			startSandbox := func() {
 				if !started {
 					started = true
-					testutil.AddSandbox(t, "veth0", "address add "+test.reused+" dev eth0")
+					framework.AddSandbox(t, "veth0", "address add "+test.reused+" dev eth0")
 					testutil.Run(t, "link set veth0 master br0", "ip", "-batch", "-")
 					write(test.reused)
 				}

@@ -21,7 +21,6 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/test/framework"
 )
 
 // EnterNetNS moves the calling goroutine into a new network namespace. Other goroutines do not inherit it.
@@ -45,28 +44,6 @@ func Run(t testing.TB, input string, name string, args ...string) string {
 		t.Fatalf("%s %s: %v\n%s", name, strings.Join(args, " "), err, stderr.String())
 	}
 	return stdout.String()
-}
-
-// AddSandbox creates a network namespace whose eth0 is the far end of a new veth link of the caller's namespace, and runs commands
-// there, in the format of "ip -batch". The link has no host route, and eth0 is down, so that it gets no link-local address.
-// The namespace lasts until the test ends, or until release is called.
-func AddSandbox(t testing.TB, link, commands string) (release func()) {
-	t.Helper()
-	ns, err := framework.NewNetNS()
-	if err != nil {
-		t.Fatal(err)
-	}
-	release = sync.OnceFunc(ns.Close)
-	t.Cleanup(release)
-	Run(t, fmt.Sprintf("link add %s up type veth peer name eth0 netns %d", link, ns.PID()), "ip", "-batch", "-")
-
-	var output bytes.Buffer
-	cmd := exec.Command("ip", "-batch", "-")
-	cmd.Stdin, cmd.Stderr = strings.NewReader(commands), &output
-	if err := ns.Do(cmd.Run); err != nil {
-		t.Fatalf("configure the sandbox behind %s: %v\n%s", link, err, &output)
-	}
-	return release
 }
 
 // ReadAll returns the entries that match filter, sorted by table and text. It fails the test on error.
