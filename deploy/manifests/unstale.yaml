@@ -433,7 +433,9 @@ spec:
   - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
+  # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
   - expression: >-
+      dyn(variables.new0) == null && dyn(variables.old0) == null ||
       type(variables.new0) == map &&
         variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) ||
       type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (
@@ -441,18 +443,21 @@ spec:
     message: "entries in status.nodes may only be removed, not added or changed"
     reason: Forbidden
   - expression: >-
+      dyn(variables.newParent0) == null && dyn(variables.oldParent0) == null ||
       variables.newParent0.all(k, k in ["managedFields","generation"] ||
         k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) &&
       variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)
     message: "other fields in metadata must not change"
     reason: Forbidden
   - expression: >-
+      dyn(variables.newParent1) == null && dyn(variables.oldParent1) == null ||
       variables.newParent1.all(k, k in ["nodes"] ||
         k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) &&
       variables.oldParent1.all(k, k in ["nodes"] || k in variables.newParent1)
     message: "other fields in status must not change"
     reason: Forbidden
   - expression: >-
+      dyn(variables.newParent2) == null && dyn(variables.oldParent2) == null ||
       variables.newParent2.all(k, k in ["metadata","status"] ||
         k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) &&
       variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)
@@ -506,7 +511,9 @@ spec:
   - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
+  # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
   - expression: >-
+      dyn(variables.new0) == null && dyn(variables.old0) == null ||
       type(variables.new0) == map &&
         variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) ||
       type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (
@@ -522,12 +529,14 @@ spec:
     message: "only entries that a target selects may be removed from metadata.annotations"
     reason: Forbidden
   - expression: >-
+      dyn(variables.newParent0) == null && dyn(variables.oldParent0) == null ||
       variables.newParent0.all(k, k in ["managedFields","generation","annotations"] ||
         k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) &&
       variables.oldParent0.all(k, k in ["managedFields","generation","annotations"] || k in variables.newParent0)
     message: "other fields in metadata must not change"
     reason: Forbidden
   - expression: >-
+      dyn(variables.newParent1) == null && dyn(variables.oldParent1) == null ||
       variables.newParent1.all(k, k in ["metadata"] ||
         k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) &&
       variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)
@@ -587,7 +596,9 @@ spec:
   - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
+  # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
   - expression: >-
+      dyn(variables.new0) == null && dyn(variables.old0) == null ||
       type(variables.new0) == map &&
         variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) ||
       type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (
@@ -595,18 +606,21 @@ spec:
     message: "entries in status.nodes may only be removed, not added or changed"
     reason: Forbidden
   - expression: >-
+      dyn(variables.newParent0) == null && dyn(variables.oldParent0) == null ||
       variables.newParent0.all(k, k in ["managedFields","generation"] ||
         k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) &&
       variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)
     message: "other fields in metadata must not change"
     reason: Forbidden
   - expression: >-
+      dyn(variables.newParent1) == null && dyn(variables.oldParent1) == null ||
       variables.newParent1.all(k, k in ["nodes"] ||
         k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) &&
       variables.oldParent1.all(k, k in ["nodes"] || k in variables.newParent1)
     message: "other fields in status must not change"
     reason: Forbidden
   - expression: >-
+      dyn(variables.newParent2) == null && dyn(variables.oldParent2) == null ||
       variables.newParent2.all(k, k in ["metadata","status"] ||
         k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) &&
       variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)
@@ -666,7 +680,9 @@ spec:
   - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
+  # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
   - expression: >-
+      dyn(variables.new0) == null && dyn(variables.old0) == null ||
       type(variables.new0) == map &&
         variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) ||
       type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (
@@ -674,18 +690,21 @@ spec:
     message: "entries in status.nodes may only be removed, not added or changed"
     reason: Forbidden
   - expression: >-
+      dyn(variables.newParent0) == null && dyn(variables.oldParent0) == null ||
       variables.newParent0.all(k, k in ["managedFields","generation"] ||
         k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) &&
       variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)
     message: "other fields in metadata must not change"
     reason: Forbidden
   - expression: >-
+      dyn(variables.newParent1) == null && dyn(variables.oldParent1) == null ||
       variables.newParent1.all(k, k in ["nodes"] ||
         k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) &&
       variables.oldParent1.all(k, k in ["nodes"] || k in variables.newParent1)
     message: "other fields in status must not change"
     reason: Forbidden
   - expression: >-
+      dyn(variables.newParent2) == null && dyn(variables.oldParent2) == null ||
       variables.newParent2.all(k, k in ["metadata","status"] ||
         k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) &&
       variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)

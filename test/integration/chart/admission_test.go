@@ -155,6 +155,7 @@ func TestStolenToken(t *testing.T) {
 	}
 
 	t.Run("metadata", func(t *testing.T) { testMetadataPolicies(t, c, nodes.self) })
+	t.Run("nulls", func(t *testing.T) { testNulls(t, c, agent) })
 	t.Run("other users cannot write the SweepReport", func(t *testing.T) { testReportIsProtected(t, c, agent) })
 	t.Run("other users can remove status.recovery", func(t *testing.T) { testRecoveryCanBeReset(t, c, pruner) })
 }
@@ -285,6 +286,49 @@ func prepareEntryAttempts(t *testing.T, c *cluster, namespace string, nodes test
 			pruner:  deniedByRBAC,
 			request: jsonPatchRequest(widgets+"w", `{"op":"add","path":"/spec","value":{"a":1}}`),
 		},
+	}
+}
+
+// testNulls verifies that entries can be removed beside a path or a parent that is null, and that a null permits nothing else.
+func testNulls(t *testing.T, c *cluster, agent *rest.Config) {
+	namespace := c.Namespace(t)
+	for name, fields := range map[string]string{
+		"null-path":   "names: null",
+		"null-parent": "sync: null",
+		"filled":      "names: [a], sync: {nodes: {a: 1}}",
+		"unset":       "",
+	} {
+		c.Apply(t, namespace, fmt.Sprintf("{apiVersion: chart.test/v1, kind: Widget, metadata: {name: %s}, status: {nodes: {a: 1}, %s}}", name, fields))
+	}
+	patch := func(widget, ops string) dryRunRequest {
+		return jsonPatchRequest("/apis/chart.test/v1/namespaces/"+namespace+"/widgets/"+widget+"/status", ops)
+	}
+	set := func(widget, path, value string) dryRunRequest {
+		return patch(widget, fmt.Sprintf(`{"op":"add","path":%q,"value":%s}`, path, value))
+	}
+
+	patch("null-path", removeOps("/status/nodes/a")).waitUntilAllowed(t, agent)
+	patch("null-parent", removeOps("/status/nodes/a")).waitUntilAllowed(t, agent)
+	for name, request := range map[string]dryRunRequest{
+		"fill a null path with a list":         set("null-path", "/status/names", `["a"]`),
+		"fill a null path with a map":          set("null-path", "/status/names", `{"a":1}`),
+		"remove a null path":                   patch("null-path", removeOps("/status/names")),
+		"change an entry beside a null path":   set("null-path", "/status/nodes/a", "2"),
+		"add a field beside a null path":       set("null-path", "/status/other", "1"),
+		"fill a null parent with entries":      set("null-parent", "/status/sync", `{"nodes":{"a":1}}`),
+		"fill a null parent with a field":      set("null-parent", "/status/sync", `{"other":1}`),
+		"remove a null parent":                 patch("null-parent", removeOps("/status/sync")),
+		"change an entry beside a null parent": set("null-parent", "/status/nodes/a", "2"),
+		"add a field beside a null parent":     set("null-parent", "/status/other", "1"),
+		"replace a path with null":             set("filled", "/status/names", "null"),
+		"replace a parent with null":           set("filled", "/status/sync", "null"),
+		"add a null path":                      set("unset", "/status/names", "null"),
+		"add a null parent":                    set("unset", "/status/sync", "null"),
+	} {
+		// The status code is 403 if a validation is false, and 422 if it cannot be evaluated on a null.
+		if code, text := request.send(t, agent); code == http.StatusOK || !strings.Contains(text, deniedByPolicy) {
+			t.Errorf("%s: got %d, want a denial by a policy: %s", name, code, text)
+		}
 	}
 }
 

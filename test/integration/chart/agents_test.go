@@ -248,6 +248,9 @@ status:
   names: [«NODE, »]
   conditions: [{type: Ready}, «{type: Ready-On-NODE}, »]
   placements: {«a-NODE: {nodeRef: {name: NODE}}, b-NODE: {nodeRef: {name: NODE}}, »}
+  sync: {nodes: {«NODE: 1, »}}
+---
+{apiVersion: chart.test/v1, kind: Widget, metadata: {name: nulls}, status: {nodes: {«NODE: 1, »}, conditions: null, sync: null}}
 ---
 {apiVersion: chart.test/v1, kind: Gadget, metadata: {name: selected}, status: {nodes: {«NODE: 1, »}}}
 ---

@@ -48,6 +48,7 @@ config:
     - {path: status.names}
     - {path: status.conditions, nodeField: type, pattern: "^Ready-On-(.+)$"}
     - {path: status.placements, nodeField: nodeRef.name}
+    - {path: status.sync.nodes}
     trusted: true
 %s`, strings.Join(presets, ", "), extra)
 }

@@ -123,10 +123,12 @@ spec:
   - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
+  # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
   {{- range $i, $path := $paths }}
   {{- $old := print "variables.old" $i }}
   {{- $new := print "variables.new" $i }}
   - expression: >-
+      dyn({{ $new }}) == null && dyn({{ $old }}) == null ||
       type({{ $new }}) == map &&
         {{ $new }}.all(k, k in {{ $old }} && {{ $new }}[k] == {{ $old }}[k]) ||
       type({{ $new }}) == list && {{ $new }}.size() <= {{ $old }}.size() && (
@@ -154,6 +156,7 @@ spec:
   {{- $new := print "variables.newParent" $i }}
   {{- $exempt := index $mayChange $parent | toJson }}
   - expression: >-
+      dyn({{ $new }}) == null && dyn({{ $old }}) == null ||
       {{ $new }}.all(k, k in {{ $exempt }} ||
         k in {{ $old }} && {{ $new }}[k] == {{ $old }}[k]) &&
       {{ $old }}.all(k, k in {{ $exempt }} || k in {{ $new }})
