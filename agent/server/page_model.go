@@ -33,7 +33,7 @@ type page struct {
 
 	Summary      summary
 	Targets      []targetRow
-	NotInstalled []string // names of the targets that have no row because the cluster lacks their resource
+	NotInstalled []string // names of the targets that have no row because the cluster lacks their resource type
 	Members      memberSection
 	KernelTables []targetRow
 	Findings     []findingGroup

@@ -69,7 +69,7 @@ func (p *page) addTargets(targets []Target, decisions []DecisionRecord, term sea
 		switch {
 		case t.Kind == kernel.Kind:
 			p.KernelTables = append(p.KernelTables, row)
-		case t.State == status.NotInstalled && term == "":
+		case t.LacksResourceType() && term == "":
 			p.NotInstalled = append(p.NotInstalled, t.Target)
 		default:
 			p.Targets = append(p.Targets, row)

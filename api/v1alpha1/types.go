@@ -155,7 +155,7 @@ type Result struct {
 	LastSweepTime metav1.Time `json:"lastSweepTime,omitzero"`
 	// SweptResources is the number of resources that the result covers. An objects target counts as one resource.
 	SweptResources int64 `json:"sweptResources,omitempty"`
-	// TotalResources is the number of resources in the target when they were last listed.
+	// TotalResources is the number of resources in the target when they were last listed. It is 0 if their type is not served.
 	TotalResources int64 `json:"totalResources,omitempty"`
 }
 

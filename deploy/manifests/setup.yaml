@@ -411,7 +411,8 @@ spec:
                             type: integer
                           totalResources:
                             description: TotalResources is the number of resources
-                              in the target when they were last listed.
+                              in the target when they were last listed. It is 0 if
+                              their type is not served.
                             format: int64
                             type: integer
                           unverified:
@@ -483,7 +484,8 @@ spec:
                       type: integer
                     totalResources:
                       description: TotalResources is the number of resources in the
-                        target when they were last listed.
+                        target when they were last listed. It is 0 if their type is
+                        not served.
                       format: int64
                       type: integer
                     unverified:

@@ -34,7 +34,7 @@ type Status struct {
 	Recovery *advice.Announcement `json:"recovery,omitempty"`
 	// Presets maps the targets of the built-in presets to their presets.
 	Presets map[string]string `json:"-"`
-	// Wide also lists the targets that are not installed, and the time of each target's last sweep.
+	// Wide also lists the targets whose resource type is not served, and the time of each target's last sweep.
 	Wide  bool   `json:"-"`
 	Hints []Hint `json:"-"`
 
@@ -112,7 +112,7 @@ func (s *Status) WriteText(out *Buffer) {
 	absentPresets, presentPresets := sets.New[string](), sets.New[string]()
 	for _, target := range slices.SortedFunc(slices.Values(report.Targets), compareUrgency) {
 		preset := s.Presets[target.Name]
-		if target.State == v1alpha1.NotInstalled && !s.Wide {
+		if target.LacksResourceType() && !s.Wide {
 			if preset == "" {
 				notInstalled = append(notInstalled, target.Name)
 			} else {

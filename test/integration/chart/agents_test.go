@@ -5,6 +5,7 @@ package chart
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"regexp"
@@ -15,7 +16,9 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
+	appsv1 "k8s.io/api/apps/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"sigs.k8s.io/yaml"
@@ -396,6 +399,61 @@ func (c *cluster) checkReportIsComplete(t *testing.T, agentNodes []string) error
 		return fmt.Errorf("not Ready: %v", report.Status.Conditions)
 	}
 	return nil
+}
+
+// TestKuredUnderAnotherName verifies that agents are Partial once kured's DaemonSet is not where the preset expects it, and
+// that they release its lock after the change that docs/troubleshooting/cleanup.md describes.
+func TestKuredUnderAnotherName(t *testing.T) {
+	const values = "presets: [kured]\nenforce: [kured]\nsweepInterval: 2s\n"
+	const manifest = `apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: %s, annotations: {weave.works/kured-node-lock: '{"nodeID":"holder","created":"2026-07-01T12:00:00Z","TTL":0}'}}
+spec: {selector: {matchLabels: {app: a}}, template: {metadata: {labels: {app: a}}, spec: {containers: [{name: a, image: none}]}}}`
+	daemonSets := appsv1.SchemeGroupVersion.WithResource("daemonsets")
+	server := apiserver.Start(t)
+	server.CreateNodes(t, "self", "holder")
+	createNamespaces(t, server, "kured")
+	server.Apply(t, "kube-system", fmt.Sprintf(manifest, "kured"))
+	server.Apply(t, "kured", fmt.Sprintf(manifest, "my-release-kured"))
+
+	// start installs the chart with the given configuration, and starts an agent once it may release the lock at the API path.
+	start := func(config, path string) (stop func()) {
+		c := installChart(t, server, "config:\n  "+strings.ReplaceAll(config, "\n", "\n  "))
+		release := jsonPatchRequest(path, removeOps("/metadata/annotations/weave.works~1kured-node-lock"))
+		release.waitUntilForbidden(t, c.serviceAccountConfig(t, "unstale", ""), deniedByPolicy)
+		release.waitUntilAllowed(t, c.serviceAccountConfig(t, "unstale", "self"))
+		stop = c.startAgents(t, "self")
+		apiserver.Eventually(t, "the lock to be swept", func() error { return c.checkReportIsComplete(t, []string{"self"}) })
+		return stop
+	}
+
+	stop := start(values, "/apis/apps/v1/namespaces/kube-system/daemonsets/kured")
+	if err := server.Dynamic().Resource(daemonSets).Namespace("kube-system").Delete(t.Context(), "kured", metav1.DeleteOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	apiserver.Eventually(t, "the agents to be Partial", func() error {
+		text := string(runCLI(t, server.Kubeconfig, "status"))
+		if !strings.Contains(text, "Partial: ") || !strings.Contains(text, "kube-system/kured does not exist") {
+			return errors.New(text)
+		}
+		return nil
+	})
+	stop()
+
+	preset := string(runCLI(t, server.Kubeconfig, "presets", "kured"))
+	_, entries, _ := strings.Cut(preset, "\nentries:")
+	edit := strings.NewReplacer("namespace: kube-system", "namespace: kured", "names: [kured]", "names: [my-release-kured]",
+		"gracePeriod: 1h", "gracePeriod: 1s") // only for the test
+	stop = start(values+"entries:"+edit.Replace(entries), "/apis/apps/v1/namespaces/kured/daemonsets/my-release-kured")
+	defer stop()
+	runCLI(t, server.Kubeconfig, "status", "--exit-code")
+	server.DeleteNode(t, "holder")
+	apiserver.Eventually(t, "the lock to be released", func() error {
+		if lock, isHeld := server.Get(t, daemonSets, "kured", "my-release-kured").GetAnnotations()["weave.works/kured-node-lock"]; isHeld {
+			return errors.New(lock)
+		}
+		return nil
+	})
 }
 
 // TestAgentsWithoutTargets verifies that the default installation in a plain cluster becomes Ready, and that the next step in

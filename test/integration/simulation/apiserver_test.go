@@ -413,7 +413,10 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 	case "list widgets":
 		return list(slices.Collect(maps.Values(s.widgets))), nil
 	case "get widgets":
-		return s.widgets[req.name], nil
+		if w := s.widgets[req.name]; w != nil {
+			return w, nil
+		}
+		return nil, apierrors.NewNotFound(widgetResource.GroupResource(), req.name)
 	case "patch widgets":
 		s.writes[req.client]++
 		return object{}, s.patchWidget(req, body, injected)

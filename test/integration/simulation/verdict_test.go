@@ -86,11 +86,13 @@ func (f *fixture) reconfigureAll(config string) {
 func TestVerdict(t *testing.T) {
 	skipUnderRace(t)
 	const ghost = "objects: [{name: ghosts, resource: {group: example.com, version: v1, resource: ghosts}, nodeName: {name: {}}}]\n"
+	const onlyLock = "namespace: default, names: [lock]" // limits the target to a widget that does not exist at first
 	for name, test := range map[string]struct {
 		run    func(f *fixture)
 		want   v1alpha1.State
 		within time.Duration // after run; defaults to two minutes
 		output string        // what the status command must say
+		page   string        // what the status page of every agent must say
 		// The remaining fields are for the limits that docs/concepts/health.md lists.
 		staysReady bool   // no agent can write the Ready condition
 		metric     string // the sample, if that is not the verdict
@@ -211,6 +213,30 @@ func TestVerdict(t *testing.T) {
 		"an enforced resource does not exist": {
 			run:  func(f *fixture) { f.installBroken(ghost + "enforce: [widgets, ghosts]") },
 			want: v1alpha1.Partial, output: "so check them: ghosts",
+		},
+		"the only resource of an enforced target is missing": {
+			run:  func(f *fixture) { f.targetConfig = onlyLock; f.installBroken("enforce: [widgets]") },
+			want: v1alpha1.Partial, output: "default/lock does not exist", page: "default/lock does not exist",
+		},
+		"the only resource cannot be read": {
+			run: func(f *fixture) {
+				f.targetConfig = onlyLock
+				f.injectOn("get widgets", fault{err: errForbidden})
+				f.start(0, rankedNodes(3)...)
+			},
+			want: v1alpha1.Forbidden, output: "a request for widgets was denied",
+		},
+		"the only resource appears and goes again": {
+			run: func(f *fixture) {
+				f.targetConfig, f.extraConfig = onlyLock, "enforce: [widgets]"
+				f.start(0, rankedNodes(3)...)
+				f.eventually(2*time.Minute, f.hasState(v1alpha1.Partial))
+				f.always(f.hasReadyCondition(metav1.ConditionTrue))
+				f.createWidget("lock").Status.Nodes["node-0"] = 1
+				f.eventually(6*time.Minute, f.isReady)
+				delete(f.widgets, "lock")
+			},
+			want: v1alpha1.Partial, within: 6 * time.Minute, output: "so check them: widgets",
 		},
 		"one node has failed, and the other agents have stopped": {
 			run: func(f *fixture) {
@@ -366,6 +392,30 @@ func TestVerdict(t *testing.T) {
 			f.startCluster(3)
 			f.always(f.isReady)
 		}},
+		"a target of objects is not installed, and only reports": {
+			run:  func(f *fixture) { f.extraConfig = ghost + "enforce: [widgets]"; f.startCluster(3) },
+			want: v1alpha1.OK, output: "Not installed: ghosts.", page: "Not installed in this cluster: ghosts.",
+		},
+		"the only resource is missing, and the target only reports": {
+			run:  func(f *fixture) { f.targetConfig, f.extraConfig = onlyLock, "enforce: []"; f.startCluster(3) },
+			want: v1alpha1.OK, output: "default/lock does not exist", page: "default/lock does not exist",
+		},
+		"the only resource has no entries": {want: v1alpha1.OK, run: func(f *fixture) {
+			f.targetConfig = onlyLock
+			f.createWidget("lock")
+			f.start(time.Hour, rankedNodes(3)...)
+			f.widgets["lock"].Status.Nodes = nil // each agent's start has added an entry
+			f.advance(6 * time.Minute)
+			framework.Equal(f, f.report.Status.Target("widgets").Total(), 0)
+		}},
+		"all of several named resources are missing": {want: v1alpha1.OK, output: "default/lock does not exist", run: func(f *fixture) {
+			f.targetConfig = "namespace: default, names: [lock, other]"
+			f.startCluster(3)
+		}},
+		"no namespace has the named resource": {want: v1alpha1.OK, run: func(f *fixture) {
+			f.targetConfig = "names: [lock]"
+			f.startCluster(3)
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var report *v1alpha1.SweepReport
@@ -388,7 +438,7 @@ func TestVerdict(t *testing.T) {
 				} else if test.metric != "" {
 					metric = test.metric
 				}
-				f.expect(f.hasReadyCondition(ready), f.pagesShow(test.want), f.exportsHealth(metric))
+				f.expect(f.hasReadyCondition(ready), f.pagesShow(test.want), f.pagesSay(test.page), f.exportsHealth(metric))
 				report, heartbeatAge = f.report.DeepCopy(), time.Since(f.report.Status.LastHeartbeatTime.Time)
 			})
 			if t.Failed() {
@@ -462,6 +512,19 @@ func (f *fixture) pagesShow(want v1alpha1.State) condition {
 			shown := tile.FindStringSubmatch(f.get(node, "/"))[1:]
 			if err := compare("page of "+node, shown, []string{string(want.Health()), string(want)}); err != nil {
 				return err
+			}
+		}
+		return nil
+	}
+}
+
+// pagesSay holds if the status page of every agent contains the text, apart from its markup.
+func (f *fixture) pagesSay(text string) condition {
+	tag := regexp.MustCompile(`<[^>]*>`)
+	return func() error {
+		for _, node := range sortedKeys(f.agents) {
+			if page := tag.ReplaceAllString(f.get(node, "/"), ""); !strings.Contains(page, text) {
+				return fmt.Errorf("the page of %s does not say %q: %s", node, text, strings.Join(strings.Fields(page), " "))
 			}
 		}
 		return nil

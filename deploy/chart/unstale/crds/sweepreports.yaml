@@ -403,7 +403,8 @@ spec:
                             type: integer
                           totalResources:
                             description: TotalResources is the number of resources
-                              in the target when they were last listed.
+                              in the target when they were last listed. It is 0 if
+                              their type is not served.
                             format: int64
                             type: integer
                           unverified:
@@ -475,7 +476,8 @@ spec:
                       type: integer
                     totalResources:
                       description: TotalResources is the number of resources in the
-                        target when they were last listed.
+                        target when they were last listed. It is 0 if their type is
+                        not served.
                       format: int64
                       type: integer
                     unverified:
