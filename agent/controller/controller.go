@@ -411,12 +411,11 @@ func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, changed
 		merged.AddPathHints(t.Target())
 	}
 
-	// A missing resource is no failure, because resources come and go. But a target that names only one has nothing to
-	// work on without it. A successful read always lists the resource, even if it has no entries.
 	switch {
 	case merged.State == status.NotInstalled:
 		merged.TotalResources = 0 // see Result.LacksResourceType
 	case merged.State == status.OK && len(t.Target().FixedKeys()) == 1 && len(merged.Resources) == 0:
+		// The target's only resource is missing. One that exists is listed even if it has no entries.
 		merged.State = status.NotInstalled
 	}
 	return merged, true

@@ -43,8 +43,8 @@ func (c *Counts) Add(class Class, n int) {
 	}
 }
 
-// LacksResourceType reports whether the target is NotInstalled because the API server does not serve its resource type. It is
-// false if the type is served, and only the one resource that the target names is missing.
+// LacksResourceType reports whether the target is NotInstalled because its resource type is not served, rather than
+// because its only resource is missing.
 func (r *Result) LacksResourceType() bool { return r.State == NotInstalled && r.TotalResources == 0 }
 
 // AddStaleName adds a node to StaleNames, which keeps the names that sort first.

@@ -18,7 +18,6 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 	appsv1 "k8s.io/api/apps/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"sigs.k8s.io/yaml"
@@ -428,9 +427,7 @@ spec: {selector: {matchLabels: {app: a}}, template: {metadata: {labels: {app: a}
 	}
 
 	stop := start(values, "/apis/apps/v1/namespaces/kube-system/daemonsets/kured")
-	if err := server.Dynamic().Resource(daemonSets).Namespace("kube-system").Delete(t.Context(), "kured", metav1.DeleteOptions{}); err != nil {
-		t.Fatal(err)
-	}
+	server.Delete(t, daemonSets, "kube-system", "kured")
 	apiserver.Eventually(t, "the agents to be Partial", func() error {
 		text := string(runCLI(t, server.Kubeconfig, "status"))
 		if !strings.Contains(text, "Partial: ") || !strings.Contains(text, "kube-system/kured does not exist") {

@@ -438,7 +438,7 @@ func TestVerdict(t *testing.T) {
 				} else if test.metric != "" {
 					metric = test.metric
 				}
-				f.expect(f.hasReadyCondition(ready), f.pagesShow(test.want), f.pagesSay(test.page), f.exportsHealth(metric))
+				f.expect(f.hasReadyCondition(ready), f.pagesShow(test.want, test.page), f.exportsHealth(metric))
 				report, heartbeatAge = f.report.DeepCopy(), time.Since(f.report.Status.LastHeartbeatTime.Time)
 			})
 			if t.Failed() {
@@ -504,27 +504,19 @@ func (f *fixture) get(node, path string) string {
 	return response.Body.String()
 }
 
-// pagesShow holds if the status page of every agent shows the state and its health.
-func (f *fixture) pagesShow(want v1alpha1.State) condition {
+// pagesShow holds if the status page of every agent shows the state and its health, and contains the text apart from its markup.
+func (f *fixture) pagesShow(want v1alpha1.State, text string) condition {
+	tag := regexp.MustCompile(`<[^>]*>`)
 	tile := regexp.MustCompile(`<dt>Health</dt>\s*<dd[^>]*>(\w+)</dd>\s*<dd[^>]*><a[^>]*>(\w+)<`)
 	return func() error {
 		for _, node := range sortedKeys(f.agents) {
-			shown := tile.FindStringSubmatch(f.get(node, "/"))[1:]
+			page := f.get(node, "/")
+			shown := tile.FindStringSubmatch(page)[1:]
 			if err := compare("page of "+node, shown, []string{string(want.Health()), string(want)}); err != nil {
 				return err
 			}
-		}
-		return nil
-	}
-}
-
-// pagesSay holds if the status page of every agent contains the text, apart from its markup.
-func (f *fixture) pagesSay(text string) condition {
-	tag := regexp.MustCompile(`<[^>]*>`)
-	return func() error {
-		for _, node := range sortedKeys(f.agents) {
-			if page := tag.ReplaceAllString(f.get(node, "/"), ""); !strings.Contains(page, text) {
-				return fmt.Errorf("the page of %s does not say %q: %s", node, text, strings.Join(strings.Fields(page), " "))
+			if !strings.Contains(tag.ReplaceAllString(page, ""), text) {
+				return fmt.Errorf("the page of %s does not say %q", node, text)
 			}
 		}
 		return nil
