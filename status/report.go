@@ -96,9 +96,9 @@ func (t *TargetReport) Append(other *TargetReport) {
 }
 
 // AddPathHints adds a message for each of the target's paths that appears to be misconfigured, because it matches
-// nothing in any resource. The state does not change.
+// nothing in any resource. The state does not change. A lock gets no such message, because it names no node while it is free.
 func (t *TargetReport) AddPathHints(target *Target) {
-	if target.FromPreset {
+	if target.FromPreset || target.Lock {
 		return
 	}
 	for i, usage := range t.PathUsage {

@@ -203,6 +203,12 @@ func TestResourceLifecycle(t *testing.T) {
 	})
 	f.expectState(result, status.OK, "no entry of status.nodes names a node")
 
+	// A free lock looks the same, and is no reason to doubt the target.
+	result = sweepWith(func(target *status.Target) {
+		target.Paths, target.Lock = []document.EntryPath{entryPathByField("status.nodes", "name")}, true
+	})
+	framework.Equal(t, result.Report.Message, "")
+
 	// The target names a resource, group or version that is not served.
 	result = sweepWith(func(target *status.Target) { target.Resource.Resource = "gadgets" })
 	f.expectState(result, status.NotInstalled, "gadgets is not among")
