@@ -3,13 +3,13 @@
 package dataplane_test
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
 	"runtime"
 	"strings"
 	"testing"
-	"time"
 	"unsafe"
 
 	"github.com/vishvananda/netlink"
@@ -18,6 +18,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // Keep other goroutines off the main thread. It never exits, so TestPeerIsGone would wait forever for a namespace that it entered.
@@ -179,14 +180,13 @@ func TestPeerIsGone(t *testing.T) {
 				release()
 			}
 			// The kernel destroys a namespace asynchronously, and the link with it.
-			for deadline := time.Now().Add(framework.Timeout); ; time.Sleep(10 * time.Millisecond) {
+			apiserver.Eventually(t, "the link to be gone", func() error {
 				_, err := netlink.LinkByName("veth0")
 				if _, notFound := errors.AsType[netlink.LinkNotFoundError](err); notFound {
-					break
-				} else if time.Now().After(deadline) {
-					t.Fatalf("the link still exists (error %v)", err)
+					return nil
 				}
-			}
+				return cmp.Or(err, errors.New("it still exists"))
+			})
 
 			if ips, err := dataplane.ReadPeerIPs(link.Attrs()); len(ips) != 0 || err != nil {
 				t.Errorf("got %v and the error %v, want neither", ips, err)
