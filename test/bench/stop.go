@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log"
 	"net"
-	"net/http"
 	"sync"
 	"time"
 
@@ -38,7 +37,7 @@ var stopBenchmark = benchmark{
 type stopResult struct {
 	keysLeft     int
 	patches      int           // the maximum for any one resource
-	lastPatch    time.Duration // from the last SIGTERM until the last successful patch completed
+	lastPatch    time.Duration // from the last SIGTERM until the last patch completed, ignoring rejected ones
 	serverMemory int64         // peak RSS of the API server in bytes
 	failedExits  int
 	removals     int // in the history
@@ -191,7 +190,8 @@ func (c *cluster) measureShutdown(ctx context.Context, userAgent string, count i
 		}
 		patches[req.path()]++
 		result.patches = max(result.patches, patches[req.path()])
-		if req.ResponseStatus.Code == http.StatusOK {
+		// A patch that timed out counts, because it may still have been applied.
+		if rejected := req.ResponseStatus.Code/100 == 4; !rejected {
 			result.lastPatch = max(result.lastPatch, req.StageTimestamp.Sub(lastSignal))
 		}
 	}
