@@ -21,6 +21,7 @@ const (
 	activeAgents         = 5               // the number of elected agents that watch Nodes and clean up
 	agentWorkers         = 4               // concurrent reconciles per agent
 	settleTime           = 3 * time.Second // how long an agent must be elected before it becomes active
+	writeWindow          = 6 * time.Second // the longest that a patch may take
 	gossipPort           = 7947
 	defaultSweepInterval = 5 * time.Minute
 )

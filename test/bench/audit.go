@@ -35,6 +35,8 @@ func (r request) path() string {
 	return path
 }
 
+func (r request) succeeded() bool { return r.ResponseStatus.Code/100 == 2 }
+
 // class returns the verb and resource, such as "PATCH nodes/status" or "GET leases.coordination.k8s.io". A request that
 // is not for a resource has its path instead, as in "GET /version".
 func (r request) class() string {

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -97,10 +98,11 @@ func (f *resourcesFixture) patchClass() string {
 }
 
 // measure alternates between the baseline and the deletion of Nodes that have a key in every resource. It also checks
-// that only stale keys are removed, after the grace period, with one patch per resource.
+// that only stale keys are removed, after the grace period, with one successful patch per resource.
 //
-// The time runs from the deletion of the Nodes until the last patch completes, minus the grace period. It therefore
-// includes any delay in noticing the deletion. CPU times count from the deletion.
+// A run ends when the stale keys are gone. Its time runs from the deletion of the Nodes until the last patch completes,
+// minus the grace period. It therefore includes any delay in noticing the deletion, and all retries. CPU times count from
+// the deletion.
 func (s resourcesShape) measure(ctx context.Context, r *runner) (err error) {
 	c, err := r.startCluster(ctx)
 	if err != nil {
@@ -140,30 +142,36 @@ func (s resourcesShape) measure(ctx context.Context, r *runner) (err error) {
 		if err := errors.Join(c.forgetRequests(), c.deleteNodes(ctx, stale...), sleep(ctx, time.Until(graceEnd.Add(baselineTime)))); err != nil {
 			return err
 		}
-		// Reading the resources would add to the server's CPU time, so this waits for the patches in the audit log.
-		var requests []request
-		err := pollUntil(ctx, "every resource is patched", resourcesTimeout, time.Second, func() (done bool, err error) {
-			requests, err = c.readRequests("unstale", deletedAt, time.Now())
-			return countByClass(requests)[f.patchClass()] >= len(f.objects), errors.Join(err, f.agents.checkRunning())
-		})
+		timeout := max(resourcesTimeout, 10*baselineTime) // a slow server needs longer
+		serverCPUAtEnd, agentCPUAtEnd, err := f.waitForRemoval(ctx, stale, deletedAt, timeout)
 		if err != nil {
 			return err
 		}
-		serverCPU, agentCPU = readCPUTime(c.server.PID())-serverCPU, f.agents.cpuTime()-agentCPU
+		serverCPU, agentCPU = serverCPUAtEnd-serverCPU, agentCPUAtEnd-agentCPU
 
+		// A patch takes effect before it is logged, so wait for those that are still in flight.
+		end := time.Now()
+		if err := sleep(ctx, writeWindow); err != nil {
+			return err
+		}
+		requests, err := c.readRequests("unstale", deletedAt, end)
+		if err != nil {
+			return err
+		}
 		runs = append(runs, measurement{requests: requests})
-		patches := map[string]int{}
-		var maxPatches, patchesDuringGrace int
+		maxPatches := slices.Max(slices.Collect(maps.Values(f.countSuccessfulPatches(requests))))
+		var failedPatches, patchesDuringGrace int
 		var timeToFirstRead, timeToFirstPatch, timeAfterGrace time.Duration
 		for _, req := range requests {
-			if req.class() == "GET "+f.resource.GroupResource().String() { // it starts the grace period of the resource's keys
+			if req.class() == "GET "+f.resource.GroupResource().String() && req.succeeded() { // it starts the grace period of the resource's keys
 				timeToFirstRead = cmp.Or(timeToFirstRead, req.StageTimestamp.Sub(deletedAt))
 			}
 			if req.class() != f.patchClass() {
 				continue
 			}
-			patches[req.ObjectRef.Name]++
-			maxPatches = max(maxPatches, patches[req.ObjectRef.Name])
+			if !req.succeeded() {
+				failedPatches++
+			}
 			timeToFirstPatch = cmp.Or(timeToFirstPatch, req.RequestReceivedTimestamp.Sub(graceEnd))
 			timeAfterGrace = req.StageTimestamp.Sub(graceEnd)
 			if req.RequestReceivedTimestamp.Before(graceEnd) {
@@ -180,11 +188,65 @@ func (s resourcesShape) measure(ctx context.Context, r *runner) (err error) {
 		r.addSample(s.name+"/serverCPU", "s", serverCPU.Seconds()).withBaseline(baselineName, baselineCPU...)
 		r.addSample(s.name+"/agentCPU", "s", agentCPU.Seconds())
 		r.addSample(s.name+"/patchesDuringGrace", "patches", float64(patchesDuringGrace)).requireAtMost(0)
-		r.addSample(s.name+"/maxPatchesPerResource", "patches", float64(maxPatches)).requireAtMost(1)
+		r.addSample(s.name+"/maxSuccessfulPatchesPerResource", "patches", float64(maxPatches)).requireAtMost(1)
+		r.addSample(s.name+"/failedPatches", "patches", float64(failedPatches))
 	}
 	err = f.verify(ctx, r)
 	addRequestsByClass(comparison[measurement]{runner: r, prefix: s.name, runs: runs})
 	return err
+}
+
+// waitForRemoval waits until the keys are gone from all resources, and returns the total CPU times of the API server and
+// of the agents at that point. Only a read shows that the keys are gone, because a patch that timed out may still have
+// been applied, and one that succeeded may have removed only some of them.
+//
+// Reads compete with the agents for the server, so there are none until every resource has had a patch since start. Each
+// check then stops at the first resource that still has one of the keys. Resources with a successful patch come last, so
+// that they are normally read after the agents have finished.
+func (f *resourcesFixture) waitForRemoval(
+	ctx context.Context, keys []string, start time.Time, timeout time.Duration,
+) (serverCPU, agentCPU time.Duration, err error) {
+	pending := slices.Clone(f.objects)
+	err = pollUntil(ctx, "the stale keys are gone", timeout, time.Second, func() (bool, error) {
+		serverCPU, agentCPU = readCPUTime(f.server.PID()), f.agents.cpuTime() // before this check's reads add to them
+		requests, err := f.readRequests("unstale", start, time.Now())
+		if err := errors.Join(err, f.agents.checkRunning()); err != nil {
+			return false, err
+		}
+		patches := f.countSuccessfulPatches(requests)
+		if len(patches) < len(f.objects) {
+			return false, nil // a resource has had no patch yet, not even a failed one
+		}
+		slices.SortStableFunc(pending, func(a, b string) int { return cmp.Compare(patches[a], patches[b]) })
+		for ; len(pending) > 0; pending = pending[1:] {
+			entries, err := f.getEntries(ctx, slices.Index(f.objects, pending[0]))
+			if err != nil {
+				return false, err
+			}
+			if sets.KeySet(entries).HasAny(keys...) {
+				return false, sleep(ctx, writeWindow) // leave the server to the retries
+			}
+		}
+		return true, nil
+	})
+	return serverCPU, agentCPU, err
+}
+
+// countSuccessfulPatches returns the number of successful patches by resource name. A resource whose patches all failed
+// has an entry of 0.
+func (f *resourcesFixture) countSuccessfulPatches(requests []request) map[string]int {
+	counts := map[string]int{}
+	for _, req := range requests {
+		if req.class() != f.patchClass() {
+			continue
+		}
+		count := counts[req.ObjectRef.Name]
+		if req.succeeded() {
+			count++
+		}
+		counts[req.ObjectRef.Name] = count
+	}
+	return counts
 }
 
 // measureChurn deletes a Node at every churnInterval, for two and a half grace periods. The rates cover the time from
