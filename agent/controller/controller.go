@@ -35,7 +35,7 @@ const (
 	defaultResyncInterval = 5 * time.Minute
 	// workers bounds memory: each worker holds a decoded resource of up to 1.5 MiB.
 	workers = 4
-	// overloadPause is how long all workers but one pause after a timeout.
+	// overloadPause is the longest that a worker pauses after a timeout.
 	overloadPause = time.Minute
 	// debounce coalesces status changes, and deletions.
 	debounce = 200 * time.Millisecond
@@ -171,7 +171,7 @@ func (c *Controller) Run(ctx context.Context) {
 	wg.Go(func() { c.tracker.Run(ctx) })
 	wg.Go(func() { c.runResyncs(ctx, q) })
 	for i := range workers {
-		wg.Go(func() { c.runWorker(ctx, q, i > 0) })
+		wg.Go(func() { c.runWorker(ctx, q, i == 0) })
 	}
 
 	for sleep.For(ctx, debounce) == nil {
@@ -245,8 +245,11 @@ func (c *Controller) runResyncs(ctx context.Context, q queue) {
 // runWorker processes requests until ctx is done or the queue shuts down.
 //
 // Writes have a fixed deadline. If concurrent writes slow the API server down, every write can keep timing out. To
-// reduce the load, a worker that mayPause does so after a timeout.
-func (c *Controller) runWorker(ctx context.Context, q queue, mayPause bool) {
+// reduce the load, a worker pauses after a timeout. One worker, the primary, goes on, so that other resources are still
+// cleaned. But even one write from each agent can overload the server, so the primary pauses briefly if its next request
+// times out too.
+func (c *Controller) runWorker(ctx context.Context, q queue, isPrimary bool) {
+	timedOutBefore := false
 	for ctx.Err() == nil {
 		req, shutdown := q.Get()
 		if shutdown {
@@ -274,9 +277,15 @@ func (c *Controller) runWorker(ctx context.Context, q queue, mayPause bool) {
 		}
 		q.Done(req)
 
-		if mayPause && state == status.Unavailable && time.Since(start) >= kube.CheckTimeout {
+		elapsed := time.Since(start)
+		timedOut := state == status.Unavailable && elapsed >= kube.CheckTimeout
+		switch {
+		case timedOut && !isPrimary:
 			_ = sleep.For(ctx, overloadPause)
+		case timedOut && timedOutBefore:
+			_ = sleep.For(ctx, min(wait.Jitter(elapsed, 1), overloadPause)) // random, so that the agents do not retry together
 		}
+		timedOutBefore = timedOut
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/agent/controller"
@@ -145,31 +146,53 @@ func TestResourceDeselectedSinceLastListIsKept(t *testing.T) {
 	})
 }
 
-// TestOverloadedServerGetsFewerWrites verifies that workers pause after a timeout. The API server completes a patch
-// only if no other patch overlaps it. The Controller must still remove all stale entries.
+// TestOverloadedServerGetsFewerWrites verifies that workers pause after a timeout. The API server can complete only a
+// limited number of patches at once. The Controllers must still remove all stale entries.
 func TestOverloadedServerGetsFewerWrites(t *testing.T) {
-	withAPIServer(t, func(s *apiServer) {
-		for _, name := range numbered("widget", 8) { // two for each worker
-			s.createWidget(name).Status.Nodes = map[string]int{"live": 1, "deleted": 1}
-		}
-		conn := &connection{server: s}
-		api := conn.config()
-		api.Transport = &overloadedTransport{next: conn}
-		opts := controller.Options{ResyncInterval: time.Second}
-		stop := s.runController(api, opts, status.Target{Mode: status.Enforce, Trusted: true})
-		defer stop()
+	for name, tc := range map[string]struct {
+		owners   int
+		capacity int64
+		within   time.Duration
+	}{
+		"one write per worker is too many": {owners: 1, capacity: 1, within: 11 * time.Second}, // one timeout, and no pause
+		"one write per owner is too many":  {owners: 5, capacity: 4, within: 10 * time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withAPIServer(t, func(s *apiServer) {
+				widgets := numbered("widget", 8*tc.owners) // about two for each worker
+				for _, name := range widgets {
+					s.createWidget(name).Status.Nodes = map[string]int{"live": 1, "deleted": 1}
+				}
+				conn := &connection{server: s}
+				api := conn.config()
+				api.Transport = &overloadedTransport{next: conn, capacity: tc.capacity}
+				owners := numbered("owner", tc.owners)
+				for _, owner := range owners {
+					opts := controller.Options{
+						ResyncInterval: time.Second, // it also limits the backoff of each widget
+						Owns:           func(_ *status.Target, key types.NamespacedName) bool { return widgetOwner(owners, key.Name) == owner },
+					}
+					stop := s.runController(api, opts, status.Target{Mode: status.Enforce, Trusted: true})
+					defer stop()
+				}
 
-		s.advance(gracePeriod + time.Minute)
-		for _, w := range s.widgets {
-			framework.Equal(s, sortedKeys(w.Status.Nodes), []string{"live"})
-		}
-	})
+				end := time.Now().Add(gracePeriod + tc.within) // stop before that if possible, because the resyncs are slow to simulate
+				for _, name := range widgets {
+					for len(s.widgets[name].Status.Nodes) > 1 && time.Now().Before(end) {
+						s.advance(time.Second)
+					}
+					framework.Equal(s, sortedKeys(s.widgets[name].Status.Nodes), []string{"live"})
+				}
+			})
+		})
+	}
 }
 
-// overloadedTransport delays each patch. If another patch is then in flight, the patch hangs until it is canceled.
+// overloadedTransport delays each patch. If more than capacity are then in flight, the patch hangs until it is canceled.
 type overloadedTransport struct {
-	next    http.RoundTripper
-	patches atomic.Int64 // in flight
+	next     http.RoundTripper
+	capacity int64
+	patches  atomic.Int64 // in flight
 }
 
 func (o *overloadedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
@@ -177,7 +200,7 @@ func (o *overloadedTransport) RoundTrip(req *http.Request) (*http.Response, erro
 		o.patches.Add(1)
 		defer o.patches.Add(-1)
 		time.Sleep(200 * time.Millisecond)
-		if o.patches.Load() > 1 {
+		if o.patches.Load() > o.capacity {
 			<-req.Context().Done()
 			return nil, req.Context().Err()
 		}

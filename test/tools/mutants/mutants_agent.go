@@ -94,6 +94,12 @@ var agentMutants = []mutant{
 	{"history: a flood does not displace an intact Removal", cli, "TestUndoSurvivesHostileRemovals",
 		"status/undo/history_read.go", "slices.MaxFunc", "slices.MinFunc"},
 
+	// An overloaded API server.
+	{"overload: the primary worker pauses after two timeouts", simulation, "TestOverloadedServerGetsFewerWrites/one_write_per_owner_is_too_many",
+		"agent/controller/controller.go", "timedOut && timedOutBefore", "timedOut && timedOutBefore && false"},
+	{"overload: the primary worker goes on after one timeout", simulation, "TestOverloadedServerGetsFewerWrites/one_write_per_worker_is_too_many",
+		"agent/controller/controller.go", "timedOut && timedOutBefore", "timedOut && (timedOutBefore || true)"},
+
 	// The election.
 	{"a minority owns nothing", simulation, "TestBlockedGossipPort",
 		"agent/election/roster.go", "2*len(missing) > len(r.Expected)", "false"},
