@@ -37,6 +37,9 @@ func (r request) path() string {
 
 func (r request) succeeded() bool { return r.ResponseStatus.Code/100 == 2 }
 
+// rejected reports whether the request certainly had no effect. A write that timed out may still have been applied.
+func (r request) rejected() bool { return r.ResponseStatus.Code/100 == 4 }
+
 // class returns the verb and resource, such as "PATCH nodes/status" or "GET leases.coordination.k8s.io". A request that
 // is not for a resource has its path instead, as in "GET /version".
 func (r request) class() string {

@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	resourcesTimeout = 5 * time.Minute
-	firstReadGoal    = 0.5 // seconds from a deletion
+	resourcesTimeout = 15 * time.Minute // enough for a server on which most patches time out
+	firstReadGoal    = 0.5              // seconds from a deletion
 	churnInterval    = 2 * time.Second
 )
 
@@ -142,8 +142,7 @@ func (s resourcesShape) measure(ctx context.Context, r *runner) (err error) {
 		if err := errors.Join(c.forgetRequests(), c.deleteNodes(ctx, stale...), sleep(ctx, time.Until(graceEnd.Add(baselineTime)))); err != nil {
 			return err
 		}
-		timeout := max(resourcesTimeout, 10*baselineTime) // a slow server needs longer
-		serverCPUAtEnd, agentCPUAtEnd, err := f.waitForRemoval(ctx, stale, deletedAt, timeout)
+		serverCPUAtEnd, agentCPUAtEnd, err := f.waitForRemoval(ctx, stale, deletedAt)
 		if err != nil {
 			return err
 		}
@@ -160,7 +159,7 @@ func (s resourcesShape) measure(ctx context.Context, r *runner) (err error) {
 		}
 		runs = append(runs, measurement{requests: requests})
 		maxPatches := slices.Max(slices.Collect(maps.Values(f.countSuccessfulPatches(requests))))
-		var failedPatches, patchesDuringGrace int
+		var failedPatches, rejectedPatches, patchesDuringGrace int
 		var timeToFirstRead, timeToFirstPatch, timeAfterGrace time.Duration
 		for _, req := range requests {
 			if req.class() == "GET "+f.resource.GroupResource().String() && req.succeeded() { // it starts the grace period of the resource's keys
@@ -171,6 +170,9 @@ func (s resourcesShape) measure(ctx context.Context, r *runner) (err error) {
 			}
 			if !req.succeeded() {
 				failedPatches++
+			}
+			if req.rejected() { // a second owner's patch would be, because it tests the entries that the first has removed
+				rejectedPatches++
 			}
 			timeToFirstPatch = cmp.Or(timeToFirstPatch, req.RequestReceivedTimestamp.Sub(graceEnd))
 			timeAfterGrace = req.StageTimestamp.Sub(graceEnd)
@@ -190,6 +192,7 @@ func (s resourcesShape) measure(ctx context.Context, r *runner) (err error) {
 		r.addSample(s.name+"/patchesDuringGrace", "patches", float64(patchesDuringGrace)).requireAtMost(0)
 		r.addSample(s.name+"/maxSuccessfulPatchesPerResource", "patches", float64(maxPatches)).requireAtMost(1)
 		r.addSample(s.name+"/failedPatches", "patches", float64(failedPatches))
+		r.addSample(s.name+"/rejectedPatches", "patches", float64(rejectedPatches)).wantAtMost(0)
 	}
 	err = f.verify(ctx, r)
 	addRequestsByClass(comparison[measurement]{runner: r, prefix: s.name, runs: runs})
@@ -203,11 +206,9 @@ func (s resourcesShape) measure(ctx context.Context, r *runner) (err error) {
 // Reads compete with the agents for the server, so there are none until every resource has had a patch since start. Each
 // check then stops at the first resource that still has one of the keys. Resources with a successful patch come last, so
 // that they are normally read after the agents have finished.
-func (f *resourcesFixture) waitForRemoval(
-	ctx context.Context, keys []string, start time.Time, timeout time.Duration,
-) (serverCPU, agentCPU time.Duration, err error) {
+func (f *resourcesFixture) waitForRemoval(ctx context.Context, keys []string, start time.Time) (serverCPU, agentCPU time.Duration, err error) {
 	pending := slices.Clone(f.objects)
-	err = pollUntil(ctx, "the stale keys are gone", timeout, time.Second, func() (bool, error) {
+	err = pollUntil(ctx, "the stale keys are gone", resourcesTimeout, time.Second, func() (bool, error) {
 		serverCPU, agentCPU = readCPUTime(f.server.PID()), f.agents.cpuTime() // before this check's reads add to them
 		requests, err := f.readRequests("unstale", start, time.Now())
 		if err := errors.Join(err, f.agents.checkRunning()); err != nil {

@@ -190,8 +190,7 @@ func (c *cluster) measureShutdown(ctx context.Context, userAgent string, count i
 		}
 		patches[req.path()]++
 		result.patches = max(result.patches, patches[req.path()])
-		// A patch that timed out counts, because it may still have been applied.
-		if rejected := req.ResponseStatus.Code/100 == 4; !rejected {
+		if !req.rejected() {
 			result.lastPatch = max(result.lastPatch, req.StageTimestamp.Sub(lastSignal))
 		}
 	}
