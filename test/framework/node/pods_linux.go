@@ -71,6 +71,47 @@ func sandboxIPs(network *cri.PodSandboxNetworkStatus) []string {
 	return ips
 }
 
+// RunContainer starts a container in the pod's sandbox, and returns its ID. As under a kubelet, the container has its own PID
+// namespace, so it survives the sandbox's process.
+func (c *Containerd) RunContainer(ctx context.Context, pod Pod, sandboxID string) (id string, err error) {
+	conn, err := c.dialCRI()
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	client := cri.NewRuntimeServiceClient(conn)
+
+	container, err := client.CreateContainer(ctx, &cri.CreateContainerRequest{
+		PodSandboxId:  sandboxID,
+		SandboxConfig: newSandboxConfig(pod, ""),
+		Config: &cri.ContainerConfig{
+			Metadata: &cri.ContainerMetadata{Name: "main"},
+			Image:    &cri.ImageSpec{Image: Image},
+			Linux: &cri.LinuxContainerConfig{
+				SecurityContext: &cri.LinuxContainerSecurityContext{
+					NamespaceOptions: &cri.NamespaceOption{Pid: cri.NamespaceMode_CONTAINER},
+				},
+			},
+		},
+	})
+	if err != nil {
+		return "", fmt.Errorf("create the container of pod %s: %w", pod.Name, err)
+	}
+	if _, err := client.StartContainer(ctx, &cri.StartContainerRequest{ContainerId: container.ContainerId}); err != nil {
+		return "", fmt.Errorf("start the container of pod %s: %w", pod.Name, err)
+	}
+	return container.ContainerId, nil
+}
+
+// Kill sends SIGKILL to the process of a sandbox or container. containerd notices its exit a little later, and leaves the
+// sandbox's network as it is.
+func (c *Containerd) Kill(id string) error {
+	if out, err := c.Ctr("tasks", "kill", "--signal", "SIGKILL", id).CombinedOutput(); err != nil {
+		return fmt.Errorf("kill %s: %w: %s", id, err, out)
+	}
+	return nil
+}
+
 // StopPod stops a sandbox and tears down its network. The runtime lists the sandbox until RemovePod is called.
 func (c *Containerd) StopPod(ctx context.Context, id string) error {
 	conn, err := c.dialCRI()

@@ -64,9 +64,7 @@ func deletePod(name string, gracePeriodSeconds int64) step {
 func killSandbox(name string) step {
 	const filter = `labels."io.kubernetes.pod.name"==%s,labels."io.kubernetes.pod.namespace"==%s,labels."io.cri-containerd.kind"==sandbox`
 	return func(_ context.Context, r *recorder) error {
-		runCtr := func(args ...string) ([]byte, error) { return r.containerd.Ctr(args...).CombinedOutput() }
-
-		out, err := runCtr("containers", "list", "--quiet", fmt.Sprintf(filter, name, r.namespace))
+		out, err := r.containerd.Ctr("containers", "list", "--quiet", fmt.Sprintf(filter, name, r.namespace)).CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("find the sandbox of pod %s: %w: %s", name, err, out)
 		}
@@ -76,10 +74,7 @@ func killSandbox(name string) step {
 		}
 
 		r.recordAction("kill the sandbox of pod %s", name)
-		if out, err := runCtr("tasks", "kill", "--signal", "SIGKILL", id); err != nil {
-			return fmt.Errorf("kill the sandbox of pod %s: %w: %s", name, err, out)
-		}
-		return nil
+		return r.containerd.Kill(id)
 	}
 }
 
