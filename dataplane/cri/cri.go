@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -93,13 +94,14 @@ func podOf(item *cri.PodSandbox) podip.PodRef {
 	return podip.PodRef{Namespace: metadata.GetNamespace(), Name: metadata.GetName(), UID: metadata.GetUid()}
 }
 
-// Sandboxes returns the sandboxes that are ready or still hold IPs. It returns no partial results on error.
+// Sandboxes returns the sandboxes that are ready, and the stopped ones that still have IPs and a container that has not exited.
+// A sandbox that stops during the call may be returned without such a container. There are no partial results on error.
 //
 // Fetching a sandbox's IPs takes an extra RPC, so the result is cached until the sandbox changes state.
 func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(requestTimeout))
 	defer cancel()
-	list, err := c.client.ListPodSandbox(ctx, &cri.ListPodSandboxRequest{})
+	items, err := c.listSandboxesInUse(ctx)
 	if err != nil {
 		return nil, c.describeError(err)
 	}
@@ -107,10 +109,10 @@ func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock() // held across RPCs so that concurrent callers reuse the results
 
-	// Rebuild the cache, which drops the sandboxes that no longer exist.
-	newCache := make(map[string]cachedSandbox, len(list.Items))
+	// Rebuild the cache, which drops the sandboxes that are no longer in use.
+	newCache := make(map[string]cachedSandbox, len(items))
 	var live []podip.Sandbox
-	for _, item := range list.Items {
+	for _, item := range items {
 		sandbox, cacheable := c.cache[item.Id]
 		if !cacheable || sandbox.state != item.State {
 			sandbox, cacheable, err = c.fetchSandbox(ctx, item)
@@ -127,6 +129,34 @@ func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 	}
 	c.cache = newCache
 	return live, nil
+}
+
+// listSandboxesInUse lists the sandboxes that are ready or have a container that has not exited. The status of a stopped sandbox
+// cannot show whether it is in use, because CRI-O reports its IPs until it is removed, even after other pods have taken them.
+func (c *Client) listSandboxesInUse(ctx context.Context) ([]*cri.PodSandbox, error) {
+	sandboxes, err := c.client.ListPodSandbox(ctx, &cri.ListPodSandboxRequest{})
+	if err != nil {
+		return nil, err
+	}
+	isStopped := func(item *cri.PodSandbox) bool { return item.State != cri.PodSandboxState_SANDBOX_READY }
+	if !slices.ContainsFunc(sandboxes.Items, isStopped) {
+		return sandboxes.Items, nil
+	}
+
+	// A node can have hundreds of stopped sandboxes, so one request covers them all. The answer must not be cached: CRI-O does
+	// not list a container while it creates it, and starts it even if the sandbox has stopped in the meantime.
+	containers, err := c.client.ListContainers(ctx, &cri.ListContainersRequest{})
+	if err != nil {
+		return nil, err
+	}
+	hasLiveContainer := map[string]bool{} // by sandbox ID
+	for _, container := range containers.Containers {
+		if container.State != cri.ContainerState_CONTAINER_EXITED {
+			hasLiveContainer[container.PodSandboxId] = true
+		}
+	}
+	isUnused := func(item *cri.PodSandbox) bool { return isStopped(item) && !hasLiveContainer[item.Id] }
+	return slices.DeleteFunc(sandboxes.Items, isUnused), nil
 }
 
 // fetchSandbox reports a sandbox that no longer exists as stopped and without IPs. cacheable is true only if the IPs will

@@ -2,6 +2,7 @@ package cri
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -34,6 +36,10 @@ type fakeCRI struct {
 	hang      bool                             // ListPodSandbox blocks until the request is canceled
 	requested []string                         // IDs passed to PodSandboxStatus
 	onStatus  func(id string)                  // if set, PodSandboxStatus calls it with mu held, before looking up the sandbox
+
+	containers    map[string][]cri.ContainerState // keyed by sandbox ID
+	containersErr error                           // returned by ListContainers
+	requests      atomic.Int64                    // of any kind
 }
 
 // ListPodSandbox returns all sandboxes, or f.err if it is set. If f.hang is set, it first waits for the request to be canceled.
@@ -50,6 +56,22 @@ func (f *fakeCRI) ListPodSandbox(ctx context.Context, _ *cri.ListPodSandboxReque
 		list.Items = append(list.Items, &cri.PodSandbox{Id: id, Metadata: s.Metadata, State: s.State})
 	}
 	return list, f.err
+}
+
+// ListContainers returns all containers, or f.containersErr if it is set. It rejects a filter, which it would have to apply.
+func (f *fakeCRI) ListContainers(_ context.Context, r *cri.ListContainersRequest) (*cri.ListContainersResponse, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if r.Filter != nil {
+		return nil, status.Error(codes.InvalidArgument, "unexpected filter")
+	}
+	list := &cri.ListContainersResponse{}
+	for id, states := range f.containers {
+		for i, state := range states {
+			list.Containers = append(list.Containers, &cri.Container{Id: fmt.Sprint(id, "-", i), PodSandboxId: id, State: state})
+		}
+	}
+	return list, f.containersErr
 }
 
 // PodSandboxStatus records the request, calls the onStatus hook, and returns the sandbox or a NotFound error.
@@ -83,6 +105,11 @@ func (f *fakeCRI) setSandbox(id, uid string, state cri.PodSandboxState, network 
 		}
 	}
 	f.withLock(func() { f.sandboxes[id] = sandbox })
+}
+
+// setContainers gives the sandbox one container in each of the states, in place of those that it had.
+func (f *fakeCRI) setContainers(sandboxID string, states ...cri.ContainerState) {
+	f.withLock(func() { f.containers[sandboxID] = states })
 }
 
 func (f *fakeCRI) withLock(fn func()) {
@@ -123,7 +150,11 @@ func (f *fakeCRI) serve(t *testing.T, socket string) (stop func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := grpc.NewServer()
+	count := func(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+		f.requests.Add(1)
+		return handler(ctx, request)
+	}
+	server := grpc.NewServer(grpc.UnaryInterceptor(count))
 	cri.RegisterRuntimeServiceServer(server, f)
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = server.Serve(listener) })
@@ -138,7 +169,7 @@ func (f *fakeCRI) serve(t *testing.T, socket string) (stop func()) {
 // newFakeCRI serves an empty fake runtime for the duration of the test, and returns it with a client that is connected to it.
 func newFakeCRI(t *testing.T) (*fakeCRI, *Client) {
 	t.Helper()
-	f := &fakeCRI{sandboxes: map[string]*cri.PodSandboxStatus{}}
+	f := &fakeCRI{sandboxes: map[string]*cri.PodSandboxStatus{}, containers: map[string][]cri.ContainerState{}}
 	socket := newSocketPath(t)
 	f.serve(t, socket)
 	return f, newTestClient(t, "unix://"+socket)
@@ -196,9 +227,11 @@ const (
 	notReady    = cri.PodSandboxState_SANDBOX_NOTREADY
 	podNetwork  = cri.NamespaceMode_POD
 	nodeNetwork = cri.NamespaceMode_NODE
+	running     = cri.ContainerState_CONTAINER_RUNNING
+	exited      = cri.ContainerState_CONTAINER_EXITED
 )
 
-// TestCRISandboxes verifies that Sandboxes returns the sandboxes that are ready or have IPs. The IPs must be
+// TestCRISandboxes verifies that Sandboxes returns the sandboxes that are ready or hold IPs. The IPs must be
 // normalized. A host-network sandbox must have no IPs.
 func TestCRISandboxes(t *testing.T) {
 	f, c := newFakeCRI(t)
@@ -211,6 +244,8 @@ func TestCRISandboxes(t *testing.T) {
 	f.setSandbox("4", "D", ready, nodeNetwork, "192.168.0.1")
 	f.setSandbox("5", "E", ready, podNetwork, "::ffff:10.0.0.5")
 	f.setSandbox("6", "F", ready, podNetwork) // IP not yet reported
+	f.setContainers("2", running)
+	f.setContainers("3", running)
 	f.withLock(func() { f.sandboxes["7"] = &cri.PodSandboxStatus{Id: "7"} })
 	want := []sandboxSummary{
 		{uid: ""}, // sandbox 7, which has no metadata
@@ -226,6 +261,102 @@ func TestCRISandboxes(t *testing.T) {
 	expectSandboxes(t, c, want...)
 }
 
+// TestCRIStoppedSandbox verifies that a stopped sandbox holds the IP that it reports only while it has a container that has not
+// exited, and that a ready sandbox needs no container.
+func TestCRIStoppedSandbox(t *testing.T) {
+	for name, test := range map[string]struct {
+		containers []cri.ContainerState
+		holdsIP    bool
+	}{
+		"no container":       {},
+		"exited":             {containers: []cri.ContainerState{exited, exited}},
+		"created":            {containers: []cri.ContainerState{cri.ContainerState_CONTAINER_CREATED}, holdsIP: true},
+		"running":            {containers: []cri.ContainerState{running}, holdsIP: true},
+		"unknown":            {containers: []cri.ContainerState{cri.ContainerState_CONTAINER_UNKNOWN}, holdsIP: true},
+		"state of a new CRI": {containers: []cri.ContainerState{99}, holdsIP: true},
+		"one of three runs":  {containers: []cri.ContainerState{exited, running, exited}, holdsIP: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, c := newFakeCRI(t)
+			f.setSandbox("ready", "A", ready, podNetwork, "10.0.0.1")
+			f.setContainers("ready", test.containers...)
+			f.setSandbox("stopped", "B", notReady, podNetwork, "10.0.0.2")
+			f.setContainers("stopped", test.containers...)
+
+			want := []sandboxSummary{{uid: "A", ips: []string{"10.0.0.1"}}}
+			if test.holdsIP {
+				want = append(want, sandboxSummary{uid: "B", stopped: true, ips: []string{"10.0.0.2"}})
+			}
+			expectSandboxes(t, c, want...)
+
+			// The runtime may yet release the IP reservation of a sandbox that holds no IP.
+			framework.Equal(t, len(testutil.Must(c.AllSandboxes(t.Context()))), 2)
+		})
+	}
+}
+
+// TestCRIFollowsContainers verifies that each call sees the current containers of a stopped sandbox.
+func TestCRIFollowsContainers(t *testing.T) {
+	f, c := newFakeCRI(t)
+	f.setSandbox("old", "A", notReady, podNetwork, "10.0.0.1")
+	f.setSandbox("new", "B", ready, podNetwork, "10.0.0.2")
+	wantB := sandboxSummary{uid: "B", ips: []string{"10.0.0.2"}}
+	expectSandboxes(t, c, wantB)
+
+	// CRI-O was still creating this container when the sandbox stopped.
+	f.setContainers("old", running)
+	expectSandboxes(t, c, sandboxSummary{uid: "A", stopped: true, ips: []string{"10.0.0.1"}}, wantB)
+
+	f.setContainers("old", exited)
+	expectSandboxes(t, c, wantB)
+}
+
+// TestCRIReplacedSandbox verifies that the containers in a pod's new sandbox do not make the old one hold its IP.
+func TestCRIReplacedSandbox(t *testing.T) {
+	f, c := newFakeCRI(t)
+	f.setSandbox("old", "A", ready, podNetwork, "10.0.0.1")
+	f.setContainers("old", running)
+	expectSandboxes(t, c, sandboxSummary{uid: "A", ips: []string{"10.0.0.1"}})
+
+	f.setSandbox("old", "A", notReady, podNetwork, "10.0.0.1")
+	f.setContainers("old", exited)
+	f.setSandbox("new", "A", ready, podNetwork, "10.0.0.2")
+	f.setContainers("new", running)
+	expectSandboxes(t, c, sandboxSummary{uid: "A", ips: []string{"10.0.0.2"}})
+}
+
+// TestCRISandboxStopsDuringCall stops a sandbox after it was listed as ready. It holds its IP until a call has seen its containers.
+func TestCRISandboxStopsDuringCall(t *testing.T) {
+	f, c := newFakeCRI(t)
+	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
+	f.withLock(func() { f.onStatus = func(id string) { f.sandboxes[id].State = notReady } })
+	expectSandboxes(t, c, sandboxSummary{uid: "A", stopped: true, ips: []string{"10.0.0.1"}})
+	expectSandboxes(t, c)
+}
+
+// TestCRIRequestCount verifies that stopped sandboxes without a live container cost one request in all.
+func TestCRIRequestCount(t *testing.T) {
+	f, c := newFakeCRI(t)
+	expectRequests := func(want int64) {
+		t.Helper()
+		expectSandboxes(t, c, sandboxSummary{uid: "A", ips: []string{"10.0.0.1"}})
+		framework.Equal(t, f.requests.Swap(0), want)
+	}
+
+	f.setSandbox("ready", "A", ready, podNetwork, "10.0.0.1")
+	expectRequests(2) // the list of sandboxes, and the status of the ready one
+	expectRequests(1) // that status is cached
+
+	for i := range 800 {
+		id := fmt.Sprint("job-", i)
+		f.setSandbox(id, id, notReady, podNetwork, fmt.Sprintf("10.1.%d.%d", i/256, i%256))
+		f.setContainers(id, exited)
+	}
+	for range 2 {
+		expectRequests(2) // the lists of sandboxes and of containers
+	}
+}
+
 // TestCRICachesStatus checks that a status is only fetched again if it can have changed.
 func TestCRICachesStatus(t *testing.T) {
 	f, c := newFakeCRI(t)
@@ -234,6 +365,9 @@ func TestCRICachesStatus(t *testing.T) {
 	f.setSandbox("3", "C", notReady, podNetwork)              // network torn down
 	f.setSandbox("4", "D", ready, nodeNetwork, "192.168.0.1") // host network
 	f.setSandbox("6", "F", ready, podNetwork)                 // IP not yet reported
+	for _, id := range []string{"1", "2", "3"} {
+		f.setContainers(id, running) // so that these sandboxes are in use even when they are stopped
+	}
 
 	// The first list fetches every status.
 	listSandboxes(t, c)
@@ -326,6 +460,16 @@ func TestCRIErrors(t *testing.T) {
 		// The client recovers when the runtime does.
 		f.withLock(func() { f.err = nil })
 		expectSandboxes(t, c, sandboxSummary{uid: "A", ips: []string{"10.0.0.1"}})
+	})
+
+	t.Run("containers cannot be listed", func(t *testing.T) {
+		f, c := newFakeCRI(t)
+		f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
+		f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2")
+		listSandboxes(t, c) // an earlier answer is no fallback
+
+		f.withLock(func() { f.containersErr = status.Error(codes.Internal, "injected error") })
+		expectQueryError(t, c, "injected error")
 	})
 
 	t.Run("invalid IP", func(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 type Sandbox struct {
 	Pod   PodRef
 	IPs   []netip.Addr // empty for host-network sandboxes
-	Ready bool         // false if it has stopped but its network has not been torn down
+	Ready bool         // false if it has stopped, although a container may still run in it
 }
 
 // HasIP reports whether the sandbox holds ip.

@@ -52,7 +52,7 @@ func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Rele
 		}
 		owner := "a sandbox of pod " + sandbox.Pod.String()
 		if !sandbox.Ready {
-			owner += " (stopped, network not torn down)"
+			owner += " (stopped, but a container may still run in it)"
 		}
 		return &Claim{Reason: verdict.SandboxExists, Owner: owner}
 	}

@@ -166,7 +166,7 @@ func (r *fakeRuntime) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 }
 
 // setSandboxes replaces all sandboxes. Each spec is a pod UID followed by the sandbox's IPs, such as "A 10.0.0.1". The word
-// "stopped" marks a sandbox that has stopped, but whose network has not been torn down.
+// "stopped" marks a sandbox that has stopped, but still has a container that has not exited.
 //
 // The sandbox of pod Z is always included, because the Scrubber trusts only a runtime that has one of the node's pods.
 func (r *fakeRuntime) setSandboxes(specs ...string) {

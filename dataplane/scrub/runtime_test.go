@@ -98,11 +98,11 @@ func TestRuntimeSandboxHoldsIP(t *testing.T) {
 		}
 		f.expectEntries("t", "10.0.0.1")
 
-		// A stopped sandbox protects the entry until its network is torn down.
+		// A stopped sandbox protects the entry for as long as the Runtime returns it.
 		r.setSandboxes("A stopped 10.0.0.1")
 		f.wait(5 * time.Minute)
 		finding = f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
-		want := "a sandbox of pod ns/a (stopped, network not torn down) holds the IP"
+		want := "a sandbox of pod ns/a (stopped, but a container may still run in it) holds the IP"
 		if finding.Message != want {
 			t.Errorf("got %q, want %q", finding.Message, want)
 		}

@@ -128,7 +128,7 @@ func (s *schedule) startCooldown(now time.Time, took time.Duration) {
 
 // sweepResult summarizes a sweep's findings for one IP.
 type sweepResult struct {
-	failed  bool // a read, query or removal failed, or sandbox teardown is pending
+	failed  bool // a read, query or removal failed, or a sandbox may be about to release the IP
 	removed bool // an entry was removed
 	waiting bool // an entry got a Wait verdict
 	kept    bool // an entry was kept for a reason that may be temporary

@@ -323,7 +323,7 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 }
 
 var (
-	// promptRetryReasons stand for a failure, a conflict, a sandbox that may be about to be torn down, or ACLs that may be
+	// promptRetryReasons stand for a failure, a conflict, a sandbox that may be about to release the IP, or ACLs that may be
 	// about to be added.
 	promptRetryReasons = []verdict.Reason{verdict.Unconfirmed, verdict.Modified, verdict.SandboxExists, verdict.PolicyNotApplied}
 	// recheckReasons keep an entry that may become removable, for example when an annotation expires. Any other reason

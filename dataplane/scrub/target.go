@@ -64,7 +64,7 @@ type sources struct {
 
 // Runtime queries the node's container runtime.
 type Runtime interface {
-	// Sandboxes returns the sandboxes that are ready or still have IPs. A stopped sandbox owns its IPs until its
-	// network is torn down.
+	// Sandboxes returns the sandboxes that are ready or still hold IPs. A stopped sandbox holds its IPs only while it has a
+	// container that has not exited.
 	Sandboxes(context.Context) ([]podip.Sandbox, error)
 }

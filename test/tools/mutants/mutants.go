@@ -15,6 +15,7 @@ const (
 	report     = "./agent/report"
 	recovery   = "./agent/noderecovery"
 	dataplane  = "./dataplane"
+	cri        = "./dataplane/cri"
 	hostlocal  = "./dataplane/hostlocal"
 	backends   = "./dataplane/backend"
 	podip      = "./dataplane/podip"

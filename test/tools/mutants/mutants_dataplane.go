@@ -30,6 +30,26 @@ var dataplaneMutants = []mutant{
 	{"a reservation is read again under the lock", hostlocal, "TestLock",
 		"dataplane/hostlocal/store.go", "content != string(f.Value)", "content == \"\""},
 
+	// Stopped sandboxes.
+	{"stopped sandboxes: one without a live container holds no IP", cri, "TestCRIStoppedSandbox/exited",
+		"dataplane/cri/cri.go", "container.State != cri.ContainerState_CONTAINER_EXITED", "true"},
+	{"stopped sandboxes: a running container keeps the IP", cri, "TestContainerOutlivesSandbox",
+		"dataplane/cri/cri.go", " && !hasLiveContainer[item.Id]", ""},
+	{"stopped sandboxes: a created container keeps the IP", cri, "TestCRIStoppedSandbox/created",
+		"dataplane/cri/cri.go", "!= cri.ContainerState_CONTAINER_EXITED", "== cri.ContainerState_CONTAINER_RUNNING"},
+	{"stopped sandboxes: a container in an unknown state keeps the IP", cri, "TestCRIStoppedSandbox/unknown",
+		"dataplane/cri/cri.go", "!= cri.ContainerState_CONTAINER_EXITED", "< cri.ContainerState_CONTAINER_EXITED"},
+	{"stopped sandboxes: only the sandbox's own containers count", cri, "TestCRIReplacedSandbox",
+		"dataplane/cri/cri.go", "!hasLiveContainer[item.Id]", "len(hasLiveContainer) == 0"},
+	{"stopped sandboxes: a ready one needs no container", cri, "TestCRIStoppedSandbox/no_container",
+		"dataplane/cri/cri.go", "isStopped(item) && ", ""},
+	{"stopped sandboxes: the call fails if the containers cannot be listed", cri, "TestCRIErrors/containers_cannot_be_listed",
+		"dataplane/cri/cri.go", "ListContainersRequest{})\n", "ListContainersRequest{})\nif err != nil {\ncontainers, err = &cri.ListContainersResponse{}, nil\n}\n"},
+	{"stopped sandboxes: one that was unused is checked again", cri, "TestCRIFollowsContainers",
+		"dataplane/cri/cri.go", "!hasLiveContainer[item.Id]", "(!hasLiveContainer[item.Id] || len(c.cache) > 0 && c.cache[item.Id].IPs == nil)"},
+	{"stopped sandboxes: without one, the containers are not listed", cri, "TestCRIRequestCount",
+		"dataplane/cri/cri.go", "!slices.ContainsFunc(sandboxes.Items, isStopped)", "false"},
+
 	// Sandboxes that the API server does not show.
 	{"the runtime's sandbox keeps its entries", scrub, "TestRuntimeClaims",
 		"dataplane/scrub/claim.go", "if !e.AnyIP(sandbox.HasIP) || ", "if true || !e.AnyIP(sandbox.HasIP) || "},
