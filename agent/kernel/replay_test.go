@@ -393,6 +393,9 @@ func readRecording(t *testing.T, path string) []node.Event {
 // Each recording runs with and without access to the container runtime. The scrubber must keep an entry while a sandbox
 // holds the entry's IP, and must remove the entry afterward. Use -update to rewrite the transcripts in
 // testdata/kubelet.
+//
+// The recordings list a stopped sandbox for as long as containerd reported its IPs. That can be longer than cri.Client would
+// return it, as in sandbox-crash-without-network.
 func TestKubeletRecordings(t *testing.T) {
 	const minRecordings = 14 // guards against a glob that silently misses files
 	files, err := filepath.Glob("testdata/kubelet/*.jsonl")

@@ -239,8 +239,8 @@ func TestCRISandboxes(t *testing.T) {
 
 	// Sandboxes 1 to 6 belong to pods A to F.
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1", "fd00::1")
-	f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2") // network not yet torn down
-	f.setSandbox("3", "C", notReady, podNetwork)             // network torn down
+	f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2") // still reports its IP
+	f.setSandbox("3", "C", notReady, podNetwork)             // no longer reports its IP
 	f.setSandbox("4", "D", ready, nodeNetwork, "192.168.0.1")
 	f.setSandbox("5", "E", ready, podNetwork, "::ffff:10.0.0.5")
 	f.setSandbox("6", "F", ready, podNetwork) // IP not yet reported
@@ -325,15 +325,6 @@ func TestCRIReplacedSandbox(t *testing.T) {
 	expectSandboxes(t, c, sandboxSummary{uid: "A", ips: []string{"10.0.0.2"}})
 }
 
-// TestCRISandboxStopsDuringCall stops a sandbox after it was listed as ready. It holds its IP until a call has seen its containers.
-func TestCRISandboxStopsDuringCall(t *testing.T) {
-	f, c := newFakeCRI(t)
-	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
-	f.withLock(func() { f.onStatus = func(id string) { f.sandboxes[id].State = notReady } })
-	expectSandboxes(t, c, sandboxSummary{uid: "A", stopped: true, ips: []string{"10.0.0.1"}})
-	expectSandboxes(t, c)
-}
-
 // TestCRIRequestCount verifies that stopped sandboxes without a live container cost one request in all.
 func TestCRIRequestCount(t *testing.T) {
 	f, c := newFakeCRI(t)
@@ -361,8 +352,8 @@ func TestCRIRequestCount(t *testing.T) {
 func TestCRICachesStatus(t *testing.T) {
 	f, c := newFakeCRI(t)
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")     // sandbox 1 of pod A, running normally
-	f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2")  // network not yet torn down
-	f.setSandbox("3", "C", notReady, podNetwork)              // network torn down
+	f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2")  // still reports its IP
+	f.setSandbox("3", "C", notReady, podNetwork)              // no longer reports its IP
 	f.setSandbox("4", "D", ready, nodeNetwork, "192.168.0.1") // host network
 	f.setSandbox("6", "F", ready, podNetwork)                 // IP not yet reported
 	for _, id := range []string{"1", "2", "3"} {
@@ -403,7 +394,7 @@ func TestCRICachesStatus(t *testing.T) {
 }
 
 // TestCRISandboxChangesAfterList removes or stops a sandbox between ListPodSandbox and PodSandboxStatus. Sandboxes must
-// omit that sandbox, but must still return a later sandbox with the same ID.
+// omit that sandbox unless it still reports an IP, and must return a later sandbox with the same ID.
 func TestCRISandboxChangesAfterList(t *testing.T) {
 	f, c := newFakeCRI(t)
 	removeSandbox := func(id string) { delete(f.sandboxes, id) }
@@ -419,6 +410,12 @@ func TestCRISandboxChangesAfterList(t *testing.T) {
 	// The sandbox is stopped and loses its IP after it was listed.
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
 	f.withLock(func() { f.onStatus = stopSandbox })
+	expectSandboxes(t, c)
+
+	// The sandbox is stopped but still reports its IP. It holds that IP until a call has listed its containers.
+	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
+	f.withLock(func() { f.onStatus = func(id string) { f.sandboxes[id].State = notReady } })
+	expectSandboxes(t, c, sandboxSummary{uid: "A", stopped: true, ips: []string{"10.0.0.1"}})
 	expectSandboxes(t, c)
 
 	// The sandbox stays ready.

@@ -64,7 +64,7 @@ type sources struct {
 
 // Runtime queries the node's container runtime.
 type Runtime interface {
-	// Sandboxes returns the sandboxes that are ready or still hold IPs. A stopped sandbox holds its IPs only while it has a
-	// container that has not exited.
+	// Sandboxes returns the sandboxes that are ready or still hold IPs. A stopped sandbox gives up its IPs once all of its
+	// containers have exited.
 	Sandboxes(context.Context) ([]podip.Sandbox, error)
 }

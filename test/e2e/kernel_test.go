@@ -158,7 +158,9 @@ func (m *machine) killSandbox(t testing.TB, name string) {
 	if err := m.containerd.ExhaustIPs(); err != nil {
 		t.Fatal(err)
 	}
-	runCommand(t, m.containerd.Ctr("tasks", "kill", "--signal", "SIGKILL", m.sandboxID(t, name)))
+	if err := m.containerd.Kill(m.sandboxID(t, name)); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func (m *machine) sandboxID(t testing.TB, pod string) string {
