@@ -411,8 +411,10 @@ func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, changed
 	}
 
 	// There are no keys if the target has no resources, or if no list has succeeded yet. In that case, the owner of
-	// wholeTarget publishes the status.
-	ownsEmptyTarget := len(t.keys) == 0 && c.opts.Owns(t.Target(), wholeTarget)
+	// wholeTarget publishes the status. So does the owner of a fixed key, because such a target is never listed, and only
+	// the GET of that key reveals that its resource type is gone.
+	owns := func(key types.NamespacedName) bool { return c.opts.Owns(t.Target(), key) }
+	ownsEmptyTarget := len(t.keys) == 0 && (owns(wholeTarget) || slices.ContainsFunc(t.Target().FixedKeys(), owns))
 	if merged.SweptResources == 0 && !ownsEmptyTarget {
 		return nil, true
 	}

@@ -108,6 +108,8 @@ type apiServer struct {
 	down bool
 	// hasNoService hides both EndpointSlices.
 	hasNoService bool
+	// hasNoWidgetCRD makes the server act as if the resource type of widgets did not exist.
+	hasNoWidgetCRD bool
 	// unlisted holds the nodes whose endpoints the Service omits.
 	unlisted sets.Set[string]
 	// deniesNodeWrites is the answer to access reviews. It does not affect the writes themselves.
@@ -351,6 +353,9 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 			"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1",
 			"metadata": metav1.ListMeta{ResourceVersion: strconv.Itoa(s.revision)}, "items": items,
 		}
+	}
+	if s.hasNoWidgetCRD && (strings.HasSuffix(req.action, " widgets") || req.name == "/apis/"+widgetResource.GroupVersion().String()) {
+		return nil, errNotServed
 	}
 	switch req.action {
 	case "discover":

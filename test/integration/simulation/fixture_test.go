@@ -478,7 +478,8 @@ func (f *fixture) isOwnedBy(active ...string) condition {
 	return f.hasOwners(want)
 }
 
-// widgetOwner returns the agent among active that the election chooses for the named widget.
+// widgetOwner returns the agent among active that the election chooses for the named widget. The empty name stands for
+// the target as a whole.
 func widgetOwner(active []string, name string) string {
 	key := election.Key(widgetResource, types.NamespacedName{Namespace: "default", Name: name})
 	return gossip.Owner(active, key)

@@ -199,6 +199,43 @@ func TestAbandonedTargetIsNotHealthy(t *testing.T) {
 	})
 }
 
+// TestTypeOfNamedResourcesIsUninstalled removes and restores the CRD of a target that names its resources. Only their owners
+// read them, and none of these agents owns the target as a whole.
+func TestTypeOfNamedResourcesIsUninstalled(t *testing.T) {
+	nodes := rankedNodes(3)
+	var names []string // one for each other agent
+	for _, owner := range without(nodes, widgetOwner(nodes, "")) {
+		candidates := numbered("named", 100)
+		i := slices.IndexFunc(candidates, func(name string) bool { return widgetOwner(nodes, name) == owner })
+		names = append(names, candidates[i])
+	}
+
+	for _, names := range [][]string{names[:1], names} {
+		t.Run(fmt.Sprint(len(names)), func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				f.targetConfig = "namespace: default, names: " + string(mustMarshal(names))
+				f.extraConfig = "sweepInterval: 1m\nenforce: []"
+				for _, name := range names {
+					f.createWidget(name)
+				}
+				f.startCluster(3)
+				targetIs := func(want v1alpha1.State) condition {
+					return func() error { return compare("state", f.report.Status.Target("widgets").State, want) }
+				}
+
+				f.always(f.isReady)
+				f.hasNoWidgetCRD = true
+				f.eventually(2*time.Minute, targetIs(v1alpha1.NotInstalled))
+				f.consistently(5*time.Minute, targetIs(v1alpha1.NotInstalled)) // longer than a target can be without an owner
+				f.expect(f.pagesShow(v1alpha1.OK, "Not installed in this cluster: widgets."))
+
+				f.hasNoWidgetCRD = false
+				f.eventually(2*time.Minute, targetIs(v1alpha1.OK))
+			})
+		})
+	}
+}
+
 // TestNoResultIsInheritedFromDeadAgents verifies that new agents do not vouch for results from before an outage.
 func TestNoResultIsInheritedFromDeadAgents(t *testing.T) {
 	runScenario(t, func(f *fixture) {
