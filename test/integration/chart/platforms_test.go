@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	flowcontrolv1 "k8s.io/api/flowcontrol/v1"
@@ -143,6 +144,26 @@ func TestArgoCDRunsNoHooks(t *testing.T) {
 		if got := obj.GetAnnotations()["argocd.argoproj.io/hook"]; got != want {
 			t.Errorf("%s %s is the Argo CD hook %q, want %q", obj.GetKind(), obj.GetName(), got, want)
 		}
+	}
+}
+
+// TestOnlyTheHelmCLIGetsTheLog verifies that a program that embeds Helm, and therefore has no commit, does not get the annotation
+// that crashes Flux. Helm itself stands in for such a program if it is linked without test/tools/helm/ldflags.
+func TestOnlyTheHelmCLIGetsTheLog(t *testing.T) {
+	module, withoutCommit := filepath.Join(repoRoot(t), "test/tools/helm"), filepath.Join(t.TempDir(), "helm-without-commit")
+	if _, err := output("go", "-C", module, "build", "-trimpath", "-o", withoutCommit, "tool"); err != nil {
+		t.Fatal(err)
+	}
+	for helm, want := range map[string]string{Helm(t): "hook-failed", withoutCommit: ""} {
+		out, err := output(helm, "template", "unstale", chartDir(t), "--kube-version", "1.37.0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		job := objectsOfKind[batchv1.Job](t, decodeObjects(t, out), "Job")[0]
+		if got := job.Annotations["helm.sh/hook-output-log-policy"]; got != want {
+			t.Errorf("%s rendered the log policy %q, want %q", helm, got, want)
+		}
+		framework.Equal(t, job.Annotations["helm.sh/hook"], "pre-install,pre-upgrade")
 	}
 }
 

@@ -1,4 +1,5 @@
-// Pins Helm, which renders the manifests and runs the chart tests.
+// Pins Helm, which renders the manifests and runs the chart tests. The file ldflags gives it a commit, like a released
+// CLI, because the chart's validation Job depends on that.
 module github.com/unstale/unstale/test/tools/helm
 
 go 1.26.0

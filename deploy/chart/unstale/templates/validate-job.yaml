@@ -11,7 +11,13 @@ metadata:
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    {{- /*
+    This annotation makes the Helm CLI print the Job's errors, but it crashes Flux (https://github.com/fluxcd/helm-controller/issues/1562).
+    A released CLI knows its commit, and a program that embeds Helm does not.
+    */}}
+    {{- if .Capabilities.HelmVersion.GitCommit }}
     helm.sh/hook-output-log-policy: hook-failed
+    {{- end }}
     # Argo CD would wait for this Job before every sync, so a pod that cannot start would block an emergency stop.
     argocd.argoproj.io/hook: Skip
 spec:
