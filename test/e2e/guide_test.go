@@ -280,6 +280,30 @@ func (r *reader) uninstallWithoutRelease(uninstall string) {
 	r.run(install + "default\nhelm uninstall unstale --namespace default")
 }
 
+// TestStopWithoutHelm verifies that the documented command deletes the role bindings of a release that has another name, such as
+// the one that Flux chooses. It uses an API server of its own, because the shared cluster's agents would lose their bindings too.
+func TestStopWithoutHelm(t *testing.T) {
+	runCommand(t, exec.Command("ip", "link", "set", "lo", "up")) // in case no test has started the shared cluster
+	r := &reader{T: t, cluster: &cluster{Server: apiserver.Start(t)}, dir: t.TempDir()}
+	if err := os.WriteFile(filepath.Join(r.dir, "values.yaml"), []byte(values), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	// The bindings are found by their subjects, because the labels are what this test checks.
+	bindings := func() []string {
+		const columns = "--output=custom-columns=KIND:.kind,NAME:.metadata.name,SUBJECTS:.subjects[*].namespace"
+		return regexp.MustCompile(`(?m)^.*\bunstale$`).FindAllString(r.kubectl(t, "get", "clusterrolebindings,rolebindings", "-A", columns), -1)
+	}
+
+	r.run(`helm install unstale-unstale "$UNSTALE_CHART" --namespace unstale --create-namespace --values values.yaml --no-hooks`)
+	if len(bindings()) == 0 {
+		t.Fatal("the release has no bindings")
+	}
+	r.run(r.blocks(operationsGuide, "Stop without Helm")[1].Text)
+	if left := bindings(); len(left) > 0 {
+		t.Errorf("these bindings are left:\n%s", strings.Join(left, "\n"))
+	}
+}
+
 // TestReplacingStolenKey runs the documented commands as they are printed. They must replace all agents and the pruner with
 // pods that have only the new key, and revoke the old one as a login.
 func TestReplacingStolenKey(t *testing.T) {
