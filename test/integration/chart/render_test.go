@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -647,14 +648,29 @@ func TestHookAvoidsFailedNodes(t *testing.T) {
 		"a":                                     true,
 	}
 	for key, want := range wantTolerated {
-		taint := &corev1.Taint{Key: key, Effect: corev1.TaintEffectNoSchedule}
-		got := slices.ContainsFunc(hook.Spec.Tolerations, func(toleration corev1.Toleration) bool {
-			return toleration.ToleratesTaint(klog.Background(), taint, false)
-		})
-		if got != want {
+		if got := tolerates(hook.Spec, corev1.Taint{Key: key, Effect: corev1.TaintEffectNoSchedule}); got != want {
 			t.Errorf("toleration of %s: got %t, want %t", key, got, want)
 		}
 	}
+}
+
+// TestDocumentedTolerations renders the values that the troubleshooting page prints for a cluster whose nodes all have a taint.
+func TestDocumentedTolerations(t *testing.T) {
+	page := framework.ReadFile(t, filepath.Join(repoRoot(t), "docs/troubleshooting/cleanup.md"))
+	values := regexp.MustCompile("tolerations: [^`]+").FindString(page)
+	pods := podTemplates(t, renderObjects(t, strings.ReplaceAll(values, "KEY", "example.com/dedicated")))
+
+	taint := corev1.Taint{Key: "example.com/dedicated", Value: "team", Effect: corev1.TaintEffectNoSchedule}
+	framework.Equal(t, tolerates(pods["unstale-validate"].Spec, taint), true)
+	if got := pods["unstale"].Spec.Tolerations; !slices.Contains(got, corev1.Toleration{Operator: corev1.TolerationOpExists}) {
+		t.Errorf("the agents have lost the wildcard: %v", got)
+	}
+}
+
+func tolerates(pod corev1.PodSpec, taint corev1.Taint) bool {
+	return slices.ContainsFunc(pod.Tolerations, func(toleration corev1.Toleration) bool {
+		return toleration.ToleratesTaint(klog.Background(), &taint, false)
+	})
 }
 
 func TestHookFollowsNodeAffinity(t *testing.T) {
