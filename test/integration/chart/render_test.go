@@ -635,10 +635,16 @@ func TestHostLocalMounts(t *testing.T) {
 	}
 }
 
-// TestHookAvoidsFailedNodes verifies that the validation Job inherits the agents' tolerations for specific taints.
-// It must not inherit the wildcard toleration, or its pod could be scheduled on a failed Node.
-func TestHookAvoidsFailedNodes(t *testing.T) {
-	hook := podTemplates(t, renderObjects(t, "tolerations: [{operator: Exists}, {key: a, operator: Exists}]"))["unstale-validate"]
+// TestDocumentedTolerations renders the values that the troubleshooting page prints for a cluster whose nodes all have a taint.
+// The agents must keep the wildcard. The validation Job must inherit only the toleration for that taint, or its pod could be
+// scheduled on a failed Node.
+func TestDocumentedTolerations(t *testing.T) {
+	page := framework.ReadFile(t, filepath.Join(repoRoot(t), "docs/troubleshooting/cleanup.md"))
+	values := regexp.MustCompile("tolerations: [^`]+").FindString(page)
+	pods := podTemplates(t, renderObjects(t, strings.ReplaceAll(values, "KEY", "a")))
+	if got := pods["unstale"].Spec.Tolerations; !slices.Contains(got, corev1.Toleration{Operator: corev1.TolerationOpExists}) {
+		t.Errorf("the agents have lost the wildcard: %v", got)
+	}
 
 	// The values tolerate the taint "a". The control plane taint is tolerated because it is in pruner.nodeLabels.
 	wantTolerated := map[string]bool{
@@ -648,29 +654,14 @@ func TestHookAvoidsFailedNodes(t *testing.T) {
 		"a":                                     true,
 	}
 	for key, want := range wantTolerated {
-		if got := tolerates(hook.Spec, corev1.Taint{Key: key, Effect: corev1.TaintEffectNoSchedule}); got != want {
+		taint := &corev1.Taint{Key: key, Value: "any", Effect: corev1.TaintEffectNoSchedule}
+		got := slices.ContainsFunc(pods["unstale-validate"].Spec.Tolerations, func(toleration corev1.Toleration) bool {
+			return toleration.ToleratesTaint(klog.Background(), taint, false)
+		})
+		if got != want {
 			t.Errorf("toleration of %s: got %t, want %t", key, got, want)
 		}
 	}
-}
-
-// TestDocumentedTolerations renders the values that the troubleshooting page prints for a cluster whose nodes all have a taint.
-func TestDocumentedTolerations(t *testing.T) {
-	page := framework.ReadFile(t, filepath.Join(repoRoot(t), "docs/troubleshooting/cleanup.md"))
-	values := regexp.MustCompile("tolerations: [^`]+").FindString(page)
-	pods := podTemplates(t, renderObjects(t, strings.ReplaceAll(values, "KEY", "example.com/dedicated")))
-
-	taint := corev1.Taint{Key: "example.com/dedicated", Value: "team", Effect: corev1.TaintEffectNoSchedule}
-	framework.Equal(t, tolerates(pods["unstale-validate"].Spec, taint), true)
-	if got := pods["unstale"].Spec.Tolerations; !slices.Contains(got, corev1.Toleration{Operator: corev1.TolerationOpExists}) {
-		t.Errorf("the agents have lost the wildcard: %v", got)
-	}
-}
-
-func tolerates(pod corev1.PodSpec, taint corev1.Taint) bool {
-	return slices.ContainsFunc(pod.Tolerations, func(toleration corev1.Toleration) bool {
-		return toleration.ToleratesTaint(klog.Background(), &taint, false)
-	})
 }
 
 func TestHookFollowsNodeAffinity(t *testing.T) {
