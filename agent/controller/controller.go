@@ -411,8 +411,8 @@ func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, changed
 	}
 
 	// There are no keys if the target has no resources, or if no list has succeeded yet. In that case, the owner of
-	// wholeTarget publishes the status. So does the owner of a fixed key, because such a target is never listed, and only
-	// the GET of that key reveals that its resource type is gone.
+	// wholeTarget publishes the status. So does the owner of a fixed key: such keys need no list request, so only a GET
+	// reveals that their resource type is gone.
 	owns := func(key types.NamespacedName) bool { return c.opts.Owns(t.Target(), key) }
 	ownsEmptyTarget := len(t.keys) == 0 && (owns(wholeTarget) || slices.ContainsFunc(t.Target().FixedKeys(), owns))
 	if merged.SweptResources == 0 && !ownsEmptyTarget {
