@@ -396,11 +396,12 @@ func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, changed
 	}
 	t.dirty = false
 
+	owns := func(key types.NamespacedName) bool { return c.opts.Owns(t.Target(), key) }
 	merged = new(t.Target().NewReport())
 	merged.TotalResources = int64(len(t.keys))
 	merged.Append(t.list)
 	for _, key := range slices.SortedFunc(maps.Keys(t.keys), compareKeys) {
-		if !c.opts.Owns(t.Target(), key) {
+		if !owns(key) {
 			continue
 		}
 		result := t.results[key]
@@ -413,7 +414,6 @@ func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, changed
 	// There are no keys if the target has no resources, or if no list has succeeded yet. In that case, the owner of
 	// wholeTarget publishes the status. So does the owner of a fixed key: such keys need no list request, so only a GET
 	// reveals that their resource type is gone.
-	owns := func(key types.NamespacedName) bool { return c.opts.Owns(t.Target(), key) }
 	ownsEmptyTarget := len(t.keys) == 0 && (owns(wholeTarget) || slices.ContainsFunc(t.Target().FixedKeys(), owns))
 	if merged.SweptResources == 0 && !ownsEmptyTarget {
 		return nil, true

@@ -194,8 +194,7 @@ func TestAbandonedTargetIsNotHealthy(t *testing.T) {
 		// The owner now sweeps another target instead, but stays active.
 		f.targetName = "other"
 		f.reconfigure(owner, f.extraConfig)
-		isAbandoned := func() error { return compare("state", f.report.Status.Target("widgets").State, v1alpha1.NotSwept) }
-		f.eventually(4*time.Minute, isAbandoned, f.hasState(v1alpha1.NotSwept))
+		f.eventually(4*time.Minute, f.hasTargetState(v1alpha1.NotSwept), f.hasState(v1alpha1.NotSwept))
 	})
 }
 
@@ -219,18 +218,15 @@ func TestTypeOfNamedResourcesIsUninstalled(t *testing.T) {
 					f.createWidget(name)
 				}
 				f.startCluster(3)
-				targetIs := func(want v1alpha1.State) condition {
-					return func() error { return compare("state", f.report.Status.Target("widgets").State, want) }
-				}
 
 				f.always(f.isReady)
 				f.hasNoWidgetCRD = true
-				f.eventually(2*time.Minute, targetIs(v1alpha1.NotInstalled))
-				f.consistently(5*time.Minute, targetIs(v1alpha1.NotInstalled)) // longer than a target can be without an owner
+				f.eventually(2*time.Minute, f.hasTargetState(v1alpha1.NotInstalled))
+				f.consistently(5*time.Minute, f.hasTargetState(v1alpha1.NotInstalled)) // longer than a target can be without an owner
 				f.expect(f.pagesShow(v1alpha1.OK, "Not installed in this cluster: widgets."))
 
 				f.hasNoWidgetCRD = false
-				f.eventually(2*time.Minute, targetIs(v1alpha1.OK))
+				f.eventually(2*time.Minute, f.hasTargetState(v1alpha1.OK))
 			})
 		})
 	}
