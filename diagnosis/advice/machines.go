@@ -3,6 +3,7 @@ package advice
 import (
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/internal/phrase"
 )
@@ -11,6 +12,7 @@ const (
 	outOfService    = corev1.TaintNodeOutOfService + "=nodeshutdown:NoExecute"
 	nodeRecoveryURL = "https://github.com/unstale/unstale/blob/main/docs/concepts/node-recovery.md"
 	renamedHostsURL = stuck.HelpURL + "#renamed-hosts"
+	returnedNodeURL = stuck.HelpURL + "#a-deleted-node-has-returned"
 )
 
 func untaint(f *facts) *stuck.Step {
@@ -176,7 +178,7 @@ func checkRenamedHost(f *facts) *stuck.Step {
 // the pause does, because the last Node to return can miss the hold.
 func registerOrStop(node string) string {
 	return "If one Node was deleted by mistake, restart its kubelet now. If several were, or you cannot do it at once, first pause the agents, " +
-		"and resume when all are back. If the Node is meant to be gone, stop its pods on the machine of " + node +
+		"and resume when all are back. " + verdict.CheckPodNetwork + " If the Node is meant to be gone, stop its pods on the machine of " + node +
 		", including the agent, but not an API server or etcd."
 }
 

@@ -4,6 +4,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/stuck"
 )
 
@@ -82,13 +83,14 @@ func waitForPods(f *facts) *stuck.Step {
 	// server's kubelet restarts its control plane. Unlike registerOrStop, this asks for no pause if the restart is impossible, because
 	// the machine may never return.
 	start := "If a Ready worker Node was deleted by mistake, restart its kubelet now; if several were, pause any unstale agents first. Otherwise, wait a minute."
+	afterRestart := " " + verdict.CheckPodNetwork
 	if f.RenamedTo != "" { // its kubelet would not register this name again
-		start = "Wait a minute."
+		start, afterRestart = "Wait a minute.", ""
 	}
 	step := &stuck.Step{
 		Action: stuck.Wait,
 		Instruction: start + " Kubernetes deletes these pods by itself. If the Node stays deleted and " + f.machine() +
-			" is still on, stop them there, or they can run twice.",
+			" is still on, stop them there, or they can run twice." + afterRestart,
 		// A managed cluster may not show the controller manager's log, but the error of a dry run names the webhook.
 		Expect: checkControllerManager + " Also try to delete these pods with --dry-run=server, in case an admission webhook or policy refuses that.",
 	}
@@ -123,6 +125,8 @@ func changeSelector(f *facts) *stuck.Step {
 	}
 }
 
+// deleteEarlierPod checks the node's pod network first. If that is broken, a deletion repairs nothing, and once the earlier pods are gone,
+// the scan no longer shows the Node.
 func deleteEarlierPod(f *facts) *stuck.Step {
 	if f.State != stuck.Replaced || len(f.Pods) == 0 {
 		return nil
@@ -132,15 +136,18 @@ func deleteEarlierPod(f *facts) *stuck.Step {
 		return &stuck.Step{
 			Action:      stuck.Wait,
 			Instruction: "Wait a few minutes, while the kubelet removes these pods.",
-			Expect:      "If they are still there 5 minutes after their deadline, read the kubelet's log.",
+			Expect:      "If they are still there 5 minutes after their deadline, read the kubelet's log. " + verdict.CheckPodNetwork,
+			HelpURL:     returnedNodeURL,
 		}
 	}
 	return &stuck.Step{
 		Action: stuck.DeletePod,
-		Instruction: "The addresses of these pods suggest an earlier Node of this name. Deleting a pod loses its emptyDir data. " +
-			"If " + p.String() + " is unreachable:",
+		Instruction: verdict.CheckPodNetwork + " The addresses of these pods suggest an earlier Node of this name, but some network plugins " +
+			"ignore podCIDRs, so leave a pod that works. Deleting a pod loses its emptyDir data. " +
+			"If new pods work on this Node, but " + p.String() + " is unreachable:",
 		Args:        deletePodArgs(p),
 		Expect:      "Its controller then replaces it. Nothing recreates a pod that has no controller.",
+		HelpURL:     returnedNodeURL,
 		CanLoseData: true,
 	}
 }

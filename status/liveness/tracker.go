@@ -19,6 +19,7 @@ import (
 	"k8s.io/utils/clock"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -32,7 +33,7 @@ const (
 
 // NoNodesRemedy ends the errors about a cluster without Nodes.
 const NoNodesRemedy = "if the machines are still running, first pause any unstale agents, " +
-	"then restart the kubelets, so that the Nodes register again, and resume when all are back"
+	"then restart the kubelets, so that the Nodes register again, and resume when all are back; " + verdict.CheckPodNetworkClause
 
 var (
 	errNotSynced = errors.New("the watch is not established")

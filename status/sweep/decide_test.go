@@ -225,6 +225,9 @@ func TestClassify(t *testing.T) {
 			if got.Reason == verdict.Unconfirmed && !strings.Contains(got.Message, errWatch.Error()) {
 				t.Errorf("message %q does not include the error", got.Message)
 			}
+			if strings.Contains(got.Message, "restart the kubelet") != strings.Contains(got.Message, "pod network") {
+				t.Errorf("message %q must advise both the restart and the check of the pod network, or neither", got.Message)
+			}
 		})
 	}
 }
