@@ -6,8 +6,10 @@ upstream: >-
   Leaks in some cases. calico-kube-controllers cleans up, except for blocks that it considers in use
   (projectcalico/calico#8643).
 manualStep: >-
-  Follow the workflow in the reference of `calicoctl ipam check`, which finds and releases leaked addresses. Do not
-  delete the BlockAffinity, because that can assign one IP to two pods.
+  Check that calico-kube-controllers is running, because it frees empty blocks. If
+  `calicoctl ipam show --show-borrowed` lists the block, other nodes use it, so leave it. Otherwise, look for leaked
+  addresses with `calicoctl ipam check`, whose documentation explains how to release them. Do not delete the
+  BlockAffinity, because the block can stay reserved, and the scan would no longer show it.
 ---
 # Written by Calico on each node.
 #

@@ -237,7 +237,7 @@ func TestNoTargetForWhatAPresetOnlyReports(t *testing.T) {
 
 	v3 := install("projectcalico.org", "v3")
 	bare("why", "lost-1").expect(t, exitOK, "calicoctl").expectAbsent(t, "unstale init", "kubectl")
-	f.run("why", "lost-1").expect(t, exitOK, "calicoctl").expectAbsent(t, "unstale init", "kubectl")
+	f.run("why", "lost-1").expect(t, exitOK, "calico-kube-controllers", "--show-borrowed", "calicoctl").expectAbsent(t, "unstale init", "kubectl")
 
 	v1 := install("crd.projectcalico.org", "v1")
 	var why printer.Why
