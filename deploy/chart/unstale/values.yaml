@@ -70,6 +70,8 @@ updateStrategy:
 tolerations: [{operator: Exists}]
 # A node without an agent is not protected by gossip membership if its Node is deleted by mistake.
 nodeSelector: {}
+# In addition to this affinity, the DaemonSets skip virtual nodes, which cannot run an agent: those with the label
+# eks.amazonaws.com/compute-type=fargate or type=virtual-kubelet. The Deployment and the validation Job can still run there.
 # If config.nodeRecovery is set, a required node affinity is combined with pruner.nodeLabels.
 affinity: {}
 podAnnotations: {}

@@ -19,11 +19,13 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/util/diff"
 	"k8s.io/apimachinery/pkg/util/intstr"
+	"k8s.io/component-helpers/scheduling/corev1/nodeaffinity"
 	"k8s.io/klog/v2"
 	"k8s.io/utils/ptr"
 	"sigs.k8s.io/yaml"
@@ -664,11 +666,78 @@ func TestDocumentedTolerations(t *testing.T) {
 	}
 }
 
-func TestHookFollowsNodeAffinity(t *testing.T) {
-	pods := podTemplates(t, renderObjects(t, `affinity:
-  nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchExpressions: [{key: a, operator: Exists}]}]}}
-  podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: a, labelSelector: {}}]}`))
-	framework.Equal(t, pods["unstale-validate"].Spec.Affinity, &corev1.Affinity{NodeAffinity: pods["unstale"].Spec.Affinity.NodeAffinity})
+// TestDeploymentAndHookKeepUserAffinity verifies that the chart adds nothing to their affinity, so that both can run on Fargate. The
+// hook takes only the node affinity.
+func TestDeploymentAndHookKeepUserAffinity(t *testing.T) {
+	const affinity = `{
+  nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchExpressions: [{key: a, operator: Exists}]}]}},
+  podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: a, labelSelector: {}}]}}`
+	var want corev1.Affinity
+	if err := yaml.UnmarshalStrict([]byte(affinity), &want); err != nil {
+		t.Fatal(err)
+	}
+	for _, values := range []string{"", "config: {nodeRecovery: {}}", deploymentValues} {
+		byDefault := podTemplates(t, renderObjects(t, values))
+		withAffinity := podTemplates(t, renderObjects(t, "affinity: "+affinity+"\n"+values))
+		framework.Equal(t, byDefault["unstale-validate"].Spec.Affinity, nil)
+		framework.Equal(t, withAffinity["unstale-validate"].Spec.Affinity, &corev1.Affinity{NodeAffinity: want.NodeAffinity})
+		if values == deploymentValues {
+			framework.Equal(t, byDefault["unstale"].Spec.Affinity, nil)
+			framework.Equal(t, withAffinity["unstale"].Spec.Affinity, &want)
+		}
+	}
+}
+
+// TestDaemonSetsSkipVirtualNodes takes a node of each DaemonSet, and adds a label. The labels of virtual nodes must keep all
+// DaemonSets away, and other values of the same keys must change nothing.
+func TestDaemonSetsSkipVirtualNodes(t *testing.T) {
+	const (
+		computeType  = "eks.amazonaws.com/compute-type"
+		controlPlane = "node-role.kubernetes.io/control-plane"
+		windows      = "windows: {enabled: true}\n"
+		recovery     = "config: {nodeRecovery: {}}\n"
+		// The test's nodes match both terms, so neither may let a virtual node through.
+		affinity = `affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [
+  {matchExpressions: [{key: kubernetes.io/os, operator: Exists}]}, {matchFields: [{key: metadata.name, operator: NotIn, values: [other]}]}]}}}`
+	)
+	nodes := map[string]labels.Set{ // by DaemonSet
+		"unstale":         {corev1.LabelOSStable: "linux"},
+		"unstale-windows": {corev1.LabelOSStable: "windows"},
+		"unstale-pruner":  {corev1.LabelOSStable: "linux", controlPlane: ""},
+	}
+	for name, test := range map[string]struct {
+		values     string
+		daemonSets int
+	}{
+		"default":         {"", 1},
+		"Windows":         {windows, 2},
+		"node recovery":   {recovery, 2},
+		"user's affinity": {affinity, 1},
+		"all of them":     {windows + recovery + affinity, 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			pods := podSpecs(t, renderObjects(t, test.values))
+			framework.Equal(t, len(pods), test.daemonSets)
+			for daemonSet := range pods {
+				for _, virtual := range []labels.Set{{computeType: "fargate"}, {"type": "virtual-kubelet"}} {
+					framework.Equal(t, workloadsOnNode(pods, labels.Merge(nodes[daemonSet], virtual)), nil)
+				}
+				for _, ordinary := range []labels.Set{{}, {computeType: "auto", "type": "gpu"}} {
+					framework.Equal(t, workloadsOnNode(pods, labels.Merge(nodes[daemonSet], ordinary)), []string{daemonSet})
+				}
+			}
+		})
+	}
+}
+
+// TestAffinityWithoutTerms verifies that the chart's own terms do not turn a mistake in the user's affinity into one that selects all nodes.
+func TestAffinityWithoutTerms(t *testing.T) {
+	for _, required := range []string{"{}", "{nodeSelectorTerms: []}", "{nodeSelectorTerms: [null]}", "{misspelled: [{}]}"} {
+		pods := podSpecs(t, renderObjects(t, "affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: "+required+"}}"))
+		if got := workloadsOnNode(pods, map[string]string{corev1.LabelOSStable: "linux"}); len(got) > 0 {
+			t.Errorf("with the required affinity %s, a node runs %q", required, got)
+		}
+	}
 }
 
 // TestOneAgentPerNode verifies that the DaemonSets select disjoint nodes. Two agents on a node would compete for its
@@ -822,35 +891,11 @@ func convert[T any](t testing.TB, obj *unstructured.Unstructured) *T {
 	return typed
 }
 
-// matchesNode reports whether pod can be scheduled on a node with the given labels. It supports only the scheduling
-// constraints that the chart uses.
-func matchesNode(pod *corev1.PodSpec, node map[string]string) bool {
-	if !labels.SelectorFromSet(pod.NodeSelector).Matches(labels.Set(node)) {
-		return false
-	}
-	if pod.Affinity == nil {
-		return true
-	}
-	required := pod.Affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution
-	for _, term := range required.NodeSelectorTerms {
-		if matchesTerm(term, node) {
-			return true
-		}
-	}
-	return false
-}
-
-// matchesTerm reports whether a node's labels satisfy all expressions of term. It supports only the operators Exists
-// and DoesNotExist. As in the scheduler, an empty term matches no node.
-func matchesTerm(term corev1.NodeSelectorTerm, node map[string]string) bool {
-	for _, expression := range term.MatchExpressions {
-		_, hasLabel := node[expression.Key]
-		wantLabel := expression.Operator == corev1.NodeSelectorOpExists
-		if hasLabel != wantLabel {
-			return false
-		}
-	}
-	return len(term.MatchExpressions) > 0
+// matchesNode reports whether the node selector and the node affinity of pod allow a node with the given labels.
+func matchesNode(pod *corev1.PodSpec, nodeLabels map[string]string) bool {
+	node := &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "node", Labels: nodeLabels}}
+	matches, _ := nodeaffinity.GetRequiredNodeAffinity(&corev1.Pod{Spec: *pod}).Match(node) // an invalid term matches no node
+	return matches
 }
 
 // TestProbes verifies that the liveness probe follows http.debugAddress, and is omitted if the endpoint is disabled.

@@ -54,29 +54,38 @@ If that directory is /run, it mounts only the socket, to avoid exposing those of
 {{- end -}}
 
 {{/*
-unstale.roleAffinity renders .values.affinity, restricted to the nodes of .role: pruners run on nodes with any of
+unstale.roleAffinity renders .values.affinity, restricted to the nodes of .role. If .hasPruners, pruners run on nodes with any of
 pruner.nodeLabels, and agents on all other nodes. Node selector terms are ORed, so each of the user's terms is combined
 with each of the role's.
+
+Neither role runs on virtual nodes. A pod would stay pending there and count as unavailable, which can stall a rollout.
 */}}
 {{- define "unstale.roleAffinity" -}}
+{{- $notVirtual := list
+  (dict "key" "eks.amazonaws.com/compute-type" "operator" "NotIn" "values" (list "fargate"))
+  (dict "key" "type" "operator" "NotIn" "values" (list "virtual-kubelet")) -}}
 {{- $roleTerms := list -}}
 {{- $noPrunerLabel := list -}}
-{{- range .values.pruner.nodeLabels -}}
+{{- range ternary (.values.pruner).nodeLabels list .hasPruners -}}
 {{- $roleTerms = append $roleTerms (list (dict "key" . "operator" "Exists")) -}}
 {{- $noPrunerLabel = append $noPrunerLabel (dict "key" . "operator" "DoesNotExist") -}}
 {{- end -}}
 {{- if ne .role "pruner" }}{{ $roleTerms = list $noPrunerLabel }}{{ end -}}
 {{- $affinity := deepCopy (.values.affinity | default dict) -}}
 {{- $nodeAffinity := $affinity.nodeAffinity | default dict -}}
+{{- $required := $nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution -}}
 {{- $terms := list -}}
-{{- range $expressions := $roleTerms -}}
-{{- range ($nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution).nodeSelectorTerms -}}
+{{- range $roleTerms -}}
+{{- $expressions := concat $notVirtual . -}}
+{{- /* A required affinity without terms is a mistake. It gets none, so that the API server rejects it. */ -}}
+{{- if not (kindIs "map" $required) }}{{ $terms = append $terms (dict "matchExpressions" $expressions) }}{{ end -}}
+{{- range ($required).nodeSelectorTerms -}}
 {{- /* An empty term matches no node, so it must stay empty. */ -}}
-{{- $term := deepCopy . -}}
-{{- if or .matchExpressions .matchFields }}{{ $_ := set $term "matchExpressions" (concat (.matchExpressions | default list) $expressions) }}{{ end -}}
+{{- $term := deepCopy (. | default dict) -}}
+{{- if or $term.matchExpressions $term.matchFields -}}
+{{- $_ := set $term "matchExpressions" (concat ($term.matchExpressions | default list) $expressions) -}}
+{{- end -}}
 {{- $terms = append $terms $term -}}
-{{- else -}}
-{{- $terms = append $terms (dict "matchExpressions" $expressions) -}}
 {{- end -}}
 {{- end -}}
 {{- $_ := set $nodeAffinity "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" $terms) -}}

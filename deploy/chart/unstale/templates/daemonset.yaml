@@ -1,5 +1,5 @@
 {{- /*
-One agent runs on every node. There is a DaemonSet for each component that is in use:
+One agent runs on every node, except for virtual ones. There is a DaemonSet for each component that is in use:
 
   agent    Linux nodes, except those of the pruners
   windows  Windows nodes
@@ -58,11 +58,7 @@ spec:
       nodeSelector: {{- merge (dict "kubernetes.io/os" $os) $.Values.nodeSelector | toYaml | nindent 8 }}
       tolerations: {{- toYaml $.Values.tolerations | nindent 8 }}
       {{- $role := ternary "pruner" "agent" $isPruner }}
-      {{- if $settings.recovery }}
-      affinity: {{- include "unstale.roleAffinity" (dict "values" $.Values "role" $role) | nindent 8 }}
-      {{- else if $.Values.affinity }}
-      affinity: {{- toYaml $.Values.affinity | nindent 8 }}
-      {{- end }}
+      affinity: {{- include "unstale.roleAffinity" (dict "values" $.Values "role" $role "hasPruners" $settings.recovery) | nindent 8 }}
       {{- with $.Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 6 }}
       {{- end }}
