@@ -3,6 +3,7 @@ package cri
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -97,7 +98,8 @@ func podOf(item *cri.PodSandbox) podip.PodRef {
 // Sandboxes returns the sandboxes that are ready, and the stopped ones that still have IPs and a container that has not exited.
 // A sandbox that stops during the call may be returned without such a container. There are no partial results on error.
 //
-// Fetching a sandbox's IPs takes an extra RPC, so the result is cached until the sandbox changes state.
+// Fetching a sandbox's IPs takes an extra RPC, so the result is cached until the sandbox changes state. A call that fails keeps what it has
+// cached, so that on a slow runtime, a retry has less to fetch.
 func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(requestTimeout))
 	defer cancel()
@@ -109,25 +111,31 @@ func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock() // held across RPCs so that concurrent callers reuse the results
 
-	// Rebuild the cache, which drops the sandboxes that are no longer in use.
-	newCache := make(map[string]cachedSandbox, len(items))
+	states := make(map[string]cri.PodSandboxState, len(items))
+	for _, item := range items {
+		states[item.Id] = item.State
+	}
+	maps.DeleteFunc(c.cache, func(id string, sandbox cachedSandbox) bool {
+		state, inUse := states[id]
+		return !inUse || state != sandbox.state
+	})
+
 	var live []podip.Sandbox
 	for _, item := range items {
 		sandbox, cacheable := c.cache[item.Id]
-		if !cacheable || sandbox.state != item.State {
+		if !cacheable {
 			sandbox, cacheable, err = c.fetchSandbox(ctx, item)
 			if err != nil {
 				return nil, err
 			}
 		}
 		if cacheable {
-			newCache[item.Id] = sandbox
+			c.cache[item.Id] = sandbox
 		}
 		if sandbox.Ready || len(sandbox.IPs) > 0 {
 			live = append(live, sandbox.Sandbox)
 		}
 	}
-	c.cache = newCache
 	return live, nil
 }
 

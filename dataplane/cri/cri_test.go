@@ -3,6 +3,7 @@ package cri
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -42,7 +43,8 @@ type fakeCRI struct {
 	requests      atomic.Int64                    // of any kind
 }
 
-// ListPodSandbox returns all sandboxes, or f.err if it is set. If f.hang is set, it first waits for the request to be canceled.
+// ListPodSandbox returns all sandboxes in the order of their IDs, or f.err if it is set. If f.hang is set, it first waits for the
+// request to be canceled.
 func (f *fakeCRI) ListPodSandbox(ctx context.Context, _ *cri.ListPodSandboxRequest) (*cri.ListPodSandboxResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -52,7 +54,8 @@ func (f *fakeCRI) ListPodSandbox(ctx context.Context, _ *cri.ListPodSandboxReque
 		f.mu.Lock()
 	}
 	list := &cri.ListPodSandboxResponse{}
-	for id, s := range f.sandboxes {
+	for _, id := range slices.Sorted(maps.Keys(f.sandboxes)) {
+		s := f.sandboxes[id]
 		list.Items = append(list.Items, &cri.PodSandbox{Id: id, Metadata: s.Metadata, State: s.State})
 	}
 	return list, f.err
@@ -391,6 +394,63 @@ func TestCRICachesStatus(t *testing.T) {
 	if len(c.cache) != 5 {
 		t.Errorf("cache size = %d, want 5", len(c.cache))
 	}
+}
+
+// TestCRIKeepsProgress interrupts every call during its second status request, as the timeout does on a slow runtime. Each call must
+// fetch only what the earlier ones have not, so that one finally succeeds.
+func TestCRIKeepsProgress(t *testing.T) {
+	f, c := newFakeCRI(t)
+	var want []sandboxSummary
+	for i := range 4 {
+		id, ip := fmt.Sprint(i), fmt.Sprint("10.0.0.", i+1)
+		f.setSandbox(id, id, ready, podNetwork, ip)
+		want = append(want, sandboxSummary{uid: id, ips: []string{ip}})
+	}
+
+	for i := range 3 {
+		ctx, cancel := context.WithCancel(t.Context())
+		returned := make(chan struct{})
+		f.withLock(func() {
+			f.onStatus = func(string) {
+				if len(f.requested) == 2 {
+					cancel()
+					<-returned
+				}
+			}
+		})
+		sandboxes, err := c.Sandboxes(ctx)
+		close(returned)
+		cancel()
+		if err == nil || sandboxes != nil {
+			t.Fatalf("Sandboxes() = %v, %v, want nil and an error", sandboxes, err)
+		}
+		f.expectStatusRequests(t, fmt.Sprint(i), fmt.Sprint(i+1))
+	}
+	f.withLock(func() { f.onStatus = nil })
+	expectSandboxes(t, c, want...)
+	f.expectStatusRequests(t, "3")
+}
+
+// TestCRIFailedCallDropsOldStatus verifies that a sandbox that stops or goes leaves the cache, even if the call fails before it gets to
+// that sandbox.
+func TestCRIFailedCallDropsOldStatus(t *testing.T) {
+	f, c := newFakeCRI(t)
+	f.setSandbox("2", "B", ready, podNetwork, "10.0.0.2")
+	f.setSandbox("3", "C", ready, podNetwork, "10.0.0.3")
+	f.setContainers("2", running)
+	listSandboxes(t, c)
+
+	f.setSandbox("1", "A", ready, podNetwork, "invalid")
+	f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2")
+	f.withLock(func() { delete(f.sandboxes, "3") })
+	if _, err := c.Sandboxes(t.Context()); err == nil {
+		t.Fatal("expected an error for the invalid IP")
+	}
+
+	f.withLock(func() { delete(f.sandboxes, "1") })
+	f.setSandbox("2", "B", ready, podNetwork, "10.0.1.2")
+	f.setSandbox("3", "C", ready, podNetwork, "10.0.1.3")
+	expectSandboxes(t, c, sandboxSummary{uid: "B", ips: []string{"10.0.1.2"}}, sandboxSummary{uid: "C", ips: []string{"10.0.1.3"}})
 }
 
 // TestCRISandboxChangesAfterList removes or stops a sandbox between ListPodSandbox and PodSandboxStatus. Sandboxes must

@@ -50,6 +50,12 @@ var dataplaneMutants = []mutant{
 	{"stopped sandboxes: without one, the containers are not listed", cri, "TestCRIRequestCount",
 		"dataplane/cri/cri.go", "!slices.ContainsFunc(sandboxes.Items, isStopped)", "false"},
 
+	// The cache of sandboxes.
+	{"sandbox cache: a sandbox that changes state leaves it", cri, "TestCRIFailedCallDropsOldStatus",
+		"dataplane/cri/cri.go", "!inUse || state != sandbox.state", "!inUse && state == sandbox.state"},
+	{"sandbox cache: a sandbox that is not in use leaves it", cri, "TestCRIFailedCallDropsOldStatus",
+		"dataplane/cri/cri.go", "!inUse || ", "inUse && "},
+
 	// Sandboxes that the API server does not show.
 	{"the runtime's sandbox keeps its entries", scrub, "TestRuntimeClaims",
 		"dataplane/scrub/claim.go", "if !e.AnyIP(sandbox.HasIP) || ", "if true || !e.AnyIP(sandbox.HasIP) || "},
