@@ -485,6 +485,12 @@ func widgetOwner(active []string, name string) string {
 	return gossip.Owner(active, key)
 }
 
+// widgetOwnedBy returns a name for a new widget, which the election assigns to owner.
+func widgetOwnedBy(active []string, owner string) string {
+	names := numbered("named", 100)
+	return names[slices.IndexFunc(names, func(name string) bool { return widgetOwner(active, name) == owner })]
+}
+
 // isWatchedBy holds if the agents on the given nodes have one open Node watch each, and no other client has any.
 func (f *fixture) isWatchedBy(nodes ...string) condition {
 	return func() error {

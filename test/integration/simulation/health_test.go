@@ -204,9 +204,7 @@ func TestTypeOfNamedResourcesIsUninstalled(t *testing.T) {
 	nodes := rankedNodes(3)
 	var names []string // one for each other agent
 	for _, owner := range without(nodes, widgetOwner(nodes, "")) {
-		candidates := numbered("named", 100)
-		i := slices.IndexFunc(candidates, func(name string) bool { return widgetOwner(nodes, name) == owner })
-		names = append(names, candidates[i])
+		names = append(names, widgetOwnedBy(nodes, owner))
 	}
 
 	for _, names := range [][]string{names[:1], names} {
@@ -227,6 +225,40 @@ func TestTypeOfNamedResourcesIsUninstalled(t *testing.T) {
 
 				f.hasNoWidgetCRD = false
 				f.eventually(2*time.Minute, f.hasTargetState(v1alpha1.OK))
+			})
+		})
+	}
+}
+
+// TestOnlyOwnersPublishRows verifies that an agent has no row in a target of which it owns neither a resource nor the whole. Its row
+// would vouch for the target, or fail it, although that agent does not sweep it.
+func TestOnlyOwnersPublishRows(t *testing.T) {
+	nodes := rankedNodes(3)
+	wholeOwner := widgetOwner(nodes, "")
+	keyOwner := without(nodes, wholeOwner)[0]
+	name := widgetOwnedBy(nodes, keyOwner)
+	named := "namespace: default, names: [" + name + "]"
+
+	for testName, test := range map[string]struct {
+		targetConfig        string
+		hasWidget, hasNoCRD bool
+		want                map[string]int64 // the number of swept resources in each row
+	}{
+		"one resource":                 {hasWidget: true, want: map[string]int64{keyOwner: 1}},
+		"no resources":                 {want: map[string]int64{wholeOwner: 0}},
+		"no type":                      {hasNoCRD: true, want: map[string]int64{wholeOwner: 0}},
+		"no type for a named resource": {targetConfig: named, hasNoCRD: true, want: map[string]int64{wholeOwner: 0, keyOwner: 0}},
+	} {
+		t.Run(testName, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				f.targetConfig, f.extraConfig, f.hasNoWidgetCRD = test.targetConfig, "enforce: []", test.hasNoCRD
+				clear(f.widgets)
+				if test.hasWidget {
+					f.createWidget(name)
+				}
+				f.startCluster(3)
+				f.eventually(2*time.Minute, f.hasOwners(test.want))
+				f.consistently(5*time.Minute, f.hasOwners(test.want))
 			})
 		})
 	}

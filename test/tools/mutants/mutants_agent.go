@@ -189,6 +189,8 @@ var agentMutants = []mutant{
 		"agent/controller/controller.go", "merged.State == status.OK && ", ""},
 	{"health: the owner of a fixed key reports that its type is gone", simulation, "TestTypeOfNamedResourcesIsUninstalled",
 		"agent/controller/controller.go", " || slices.ContainsFunc(t.Target().FixedKeys(), owns)", ""},
+	{"health: only an owner publishes a target without keys", simulation, "TestOnlyOwnersPublishRows",
+		"agent/controller/controller.go", "(owns(wholeTarget) || slices.ContainsFunc(t.Target().FixedKeys(), owns))", "true"},
 	{"an absent target of objects has no row", simulation, "TestVerdict/a_target_of_objects_is_not_installed,_and_only_reports",
 		"agent/controller/controller.go", "merged.TotalResources = 0", ""},
 	{"status names a missing resource", simulation, "TestVerdict/the_only_resource_of_an_enforced_target_is_missing",
