@@ -189,7 +189,7 @@ func TestReadiness(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.createReport()
 	a := f.newAgent(f.createNode())
-	a.debugAddress = a.ip + ":9810"
+	a.debugAddress = a.ip + ":7950"
 	f.createWidget("shared", a.name)
 	waitForProbe := func(want int) {
 		t.Helper()

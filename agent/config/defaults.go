@@ -25,7 +25,8 @@ func defaultConfig() *Config {
 		MaxRemovals:   status.DefaultMaxRemovals,
 		Report:        SweepReportReference{Name: v1alpha1.DefaultReportName},
 		Gossip:        Gossip{Port: 7947}, // memberlist's default, 7946, conflicts with Docker Swarm
-		HTTP:          HTTP{DebugAddress: "127.0.0.1:9810", MetricsAddress: "127.0.0.1:9811"},
+		// The ports avoid those from 9808 upward, which CSI drivers take on the host network, and leave room to move the gossip port up.
+		HTTP: HTTP{DebugAddress: "127.0.0.1:7950", MetricsAddress: "127.0.0.1:7951"},
 	}
 }
 

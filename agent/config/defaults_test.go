@@ -23,7 +23,7 @@ func TestTopLevelDefaults(t *testing.T) {
 		MaxRemovals:   50,
 		Report:        SweepReportReference{Name: "unstale"},
 		Gossip:        Gossip{Port: 7947},
-		HTTP:          HTTP{DebugAddress: "127.0.0.1:9810", MetricsAddress: "127.0.0.1:9811"},
+		HTTP:          HTTP{DebugAddress: "127.0.0.1:7950", MetricsAddress: "127.0.0.1:7951"},
 	})
 }
 

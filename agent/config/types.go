@@ -99,10 +99,10 @@ type ServiceReference struct {
 // HTTP configures the debug and metrics endpoints. Addresses are host:port, or empty to disable an endpoint, and
 // changes take effect when the agent restarts.
 type HTTP struct {
-	// DebugAddress serves /debug and the health checks, and defaults to 127.0.0.1:9810. Any address but loopback
+	// DebugAddress serves /debug and the health checks, and defaults to 127.0.0.1:7950. Any address but loopback
 	// requires HTTPS and a bearer token.
 	DebugAddress string `json:"debugAddress"`
-	// MetricsAddress serves /metrics. Defaults to 127.0.0.1:9811.
+	// MetricsAddress serves /metrics. Defaults to 127.0.0.1:7951.
 	MetricsAddress string `json:"metricsAddress"`
 	// SecureMetrics requires HTTPS and a bearer token on MetricsAddress.
 	SecureMetrics bool `json:"secureMetrics,omitempty"`

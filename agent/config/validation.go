@@ -115,7 +115,7 @@ func validateHostPort(address string, minPort uint64, fldPath *field.Path) field
 	_, ipErr := netip.ParseAddr(host)
 	switch {
 	case splitErr != nil || portErr != nil:
-		return field.ErrorList{field.Invalid(fldPath, address, "must be host:port, such as 192.0.2.1:9810 or [2001:db8::1]:9810")}
+		return field.ErrorList{field.Invalid(fldPath, address, "must be host:port, such as 192.0.2.1:7950 or [2001:db8::1]:7950")}
 	case port < minPort || port > maxPort:
 		return field.ErrorList{field.Invalid(fldPath, address, fmt.Sprintf("port must be between %d and %d", minPort, maxPort))}
 	case host != "" && ipErr != nil && len(validation.IsDNS1123Subdomain(strings.ToLower(host))) > 0:

@@ -28,7 +28,7 @@ func TestValidationAcceptsBoundaryValues(t *testing.T) {
 		"gossip service":           "gossip: {service: {namespace: a, name: b}, keyFile: keys}",
 		"HTTP on free ports":       "http: {debugAddress: '127.0.0.1:0', metricsAddress: '127.0.0.1:0'}",
 		"HTTP disabled":            "http: {debugAddress: '', metricsAddress: ''}",
-		"HTTPS":                    "http: {debugAddress: ':9810', metricsAddress: ':9811', secureMetrics: true, certFile: a, keyFile: b}",
+		"HTTPS":                    "http: {debugAddress: ':7950', metricsAddress: ':7951', secureMetrics: true, certFile: a, keyFile: b}",
 		"HTTP port range":          "http: {debugAddress: ':65535', metricsAddress: '[::1]:1'}",
 		"clearOnStop":              minimalEntryTarget + "  clearOnStop: true\n  trusted: true",
 		"names and namespace":      minimalEntryTarget + "  names: [a.b]\n  namespace: a",

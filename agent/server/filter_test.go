@@ -12,12 +12,12 @@ import (
 // TestOnLoopback verifies which local addresses of a request count as loopback. An unknown address counts as loopback.
 func TestOnLoopback(t *testing.T) {
 	for local, want := range map[string]bool{
-		"127.0.0.1:9810":          true,
-		"127.8.8.8:9810":          true,
-		"[::1]:9810":              true,
-		"[::ffff:127.0.0.1]:9810": true,
-		"192.0.2.1:9810":          false,
-		"[2001:db8::1]:9810":      false,
+		"127.0.0.1:7950":          true,
+		"127.8.8.8:7950":          true,
+		"[::1]:7950":              true,
+		"[::ffff:127.0.0.1]:7950": true,
+		"192.0.2.1:7950":          false,
+		"[2001:db8::1]:7950":      false,
 	} {
 		address, err := net.ResolveTCPAddr("tcp", local)
 		if err != nil {
@@ -41,7 +41,7 @@ func TestOnLoopback(t *testing.T) {
 //   - Every HTML response has the content security policy.
 func FuzzHTTP(f *testing.F) {
 	for _, kind := range debugEndpoints {
-		f.Add("GET", "/debug/"+kind, "target=a&key=b&reason=c&limit=2", "localhost:9810")
+		f.Add("GET", "/debug/"+kind, "target=a&key=b&reason=c&limit=2", "localhost:7950")
 	}
 	f.Add("GET", "/", "q=%3Cscript%3E", "localhost")
 	f.Add("GET", "/readyz", "verbose", "127.0.0.1")

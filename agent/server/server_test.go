@@ -171,13 +171,13 @@ func TestHTTPResponses(t *testing.T) {
 			wantCode: 403,
 			wantText: "must be an IP address or localhost",
 		},
-		{method: "GET", address: f.debug, path: "/debug/decisions", host: "evil.example:9810", wantCode: 403},
+		{method: "GET", address: f.debug, path: "/debug/decisions", host: "evil.example:7950", wantCode: 403},
 		{method: "GET", address: f.metrics, path: "/metrics", host: "localhost.evil.example", wantCode: 403},
 		{method: "GET", address: f.debug, path: "/healthz", host: "127.0.0.1.evil.example", wantCode: 403},
 		{method: "GET", address: f.debug, path: "/healthz", host: "localhost", wantCode: 200},
-		{method: "GET", address: f.debug, path: "/healthz", host: "LocalHost:9810", wantCode: 200},
+		{method: "GET", address: f.debug, path: "/healthz", host: "LocalHost:7950", wantCode: 200},
 		{method: "GET", address: f.debug, path: "/healthz", host: "192.0.2.1", wantCode: 200},
-		{method: "GET", address: f.debug, path: "/healthz", host: "[::1]:9810", wantCode: 200},
+		{method: "GET", address: f.debug, path: "/healthz", host: "[::1]:7950", wantCode: 200},
 		{method: "GET", address: f.debug, path: "/healthz", host: "[::1]", wantCode: 200},
 	} {
 		code, body, header := f.doRequest(test.method, test.address, test.path, test.host)
@@ -286,7 +286,7 @@ func TestListen(t *testing.T) {
 // metrics address.
 func TestListenReleasesAddressesOnError(t *testing.T) {
 	// Use a loopback IP of this test's own, because another process could take a released port on 127.0.0.1.
-	address := apiserver.LoopbackIP() + ":9810"
+	address := apiserver.LoopbackIP() + ":7950"
 	opts := newOptions(config.HTTP{DebugAddress: address, MetricsAddress: address}, newEmptyView("n1"))
 	if _, err := Listen(opts); err == nil {
 		t.Fatal("Listen succeeded with the same address for both servers")

@@ -305,13 +305,13 @@ spec:
         ports:
         - {name: gossip, containerPort: 7947, protocol: TCP}
         - {name: gossip-udp, containerPort: 7947, protocol: UDP}
-        - {name: metrics, containerPort: 9811, protocol: TCP}
+        - {name: metrics, containerPort: 7951, protocol: TCP}
         readinessProbe:
-          httpGet: {"host":"127.0.0.1","path":"/readyz","port":9810,"scheme":"HTTP"}
+          httpGet: {"host":"127.0.0.1","path":"/readyz","port":7950,"scheme":"HTTP"}
           periodSeconds: 10
           timeoutSeconds: 3
         livenessProbe:
-          httpGet: {"host":"127.0.0.1","path":"/healthz","port":9810,"scheme":"HTTP"}
+          httpGet: {"host":"127.0.0.1","path":"/healthz","port":7950,"scheme":"HTTP"}
           initialDelaySeconds: 10
           periodSeconds: 20
           timeoutSeconds: 5

@@ -87,7 +87,7 @@ func (r *runner) measureGossip(ctx context.Context) (err error) {
 	}
 
 	gracePeriod := max(time.Minute/time.Duration(r.scale), 15*time.Second) // the default, at full scale
-	debugAddress := gossipIP(0) + ":9810"
+	debugAddress := gossipIP(0) + ":7950"
 	config := entriesOptions{names: []string{policy.Name}, gracePeriod: gracePeriod, report: reportName}.config()
 	config["http"] = fields{"debugAddress": debugAddress, "metricsAddress": ""}
 	config["gossip"] = fields{

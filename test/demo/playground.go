@@ -19,7 +19,7 @@ import (
 )
 
 // debugAddress is the default address of an agent's status page.
-const debugAddress = "127.0.0.1:9810"
+const debugAddress = "127.0.0.1:7950"
 
 // playgroundConfig configures the playground's agent, which enforces nothing.
 const playgroundConfig = `apiVersion: unstale.dev/v1alpha1

@@ -77,7 +77,7 @@ nodeRecovery:
 // Each agent has its own ports, because macOS has only one loopback address. They are below the range that Linux and macOS use for
 // outgoing connections.
 func gossipPort(node string) int { return 17947 + agentIndex(node) }
-func debugPort(node string) int  { return 19810 + agentIndex(node) }
+func debugPort(node string) int  { return 27950 + agentIndex(node) }
 
 func agentIndex(node string) int { return slices.Index(slices.Concat(liveNodes, newNodes), node) }
 

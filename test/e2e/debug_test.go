@@ -20,7 +20,7 @@ func (m *machine) getDebug(path string, out any) error {
 	if !m.isPoweredOn() {
 		return fmt.Errorf("%s is off", m.name())
 	}
-	const defaultDebugAddress = "127.0.0.1:9810"
+	const defaultDebugAddress = "127.0.0.1:7950"
 	url := "http://" + defaultDebugAddress + "/debug/" + path
 	curl := m.containerd.Command("curl", "--silent", "--fail", "--noproxy", "*", "--max-time", "10", url)
 	body, err := curl.Output()

@@ -19,8 +19,8 @@ gossip:
   peers: []
   service: {namespace: unstale, name: unstale-gossip}
 http:
-  debugAddress: 127.0.0.1:9810
-  metricsAddress: 127.0.0.1:9811
+  debugAddress: 127.0.0.1:7950
+  metricsAddress: 127.0.0.1:7951
   secureMetrics: false
   certFile: ""
   keyFile: ""

@@ -52,7 +52,7 @@ func TestAllViewsCountAlike(t *testing.T) {
 	f.configure(fmt.Sprintf(`enforce: []
 sweepInterval: 1s
 gossip: {bindAddress: %[1]s, keyFile: %[2]q}
-http: {debugAddress: '%[1]s:9810', metricsAddress: '%[1]s:9811'}
+http: {debugAddress: '%[1]s:7950', metricsAddress: '%[1]s:7951'}
 entries:
 - {name: entries, resource: {group: %[3]s, version: v1, resource: widgets}, paths: [{path: status.nodes}, {path: status.conditions, nodeField: node}]}
 objects:
@@ -141,11 +141,11 @@ objects:
 			}
 		}},
 		{"metrics", want, func(got byTarget) {
-			scrape(got, "http://"+ip+":9811/metrics", `(?m)^unstale_entries\{class="(\w+)",target="([\w-]+)"\} (\d+)$`)
+			scrape(got, "http://"+ip+":7951/metrics", `(?m)^unstale_entries\{class="(\w+)",target="([\w-]+)"\} (\d+)$`)
 		}},
 		{"page", byTarget{"": wantTotal}, func(got byTarget) {
-			scrape(got, "http://"+ip+":9810/", `<dd data-class="(\w+)"()>(\d+)</dd>`)
-			scrape(got, "http://"+ip+":9810/", `data-label="(Live)"()>(\d+)</td>`)
+			scrape(got, "http://"+ip+":7950/", `<dd data-class="(\w+)"()>(\d+)</dd>`)
+			scrape(got, "http://"+ip+":7950/", `data-label="(Live)"()>(\d+)</td>`)
 		}},
 	} {
 		// The agent sweeps its targets one by one.

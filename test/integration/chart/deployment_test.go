@@ -59,9 +59,9 @@ func TestDeploymentManifests(t *testing.T) {
 // TestDeploymentProbes verifies that the kubelet probes the metrics address, because it cannot reach the pod's loopback address.
 func TestDeploymentProbes(t *testing.T) {
 	for http, want := range map[string]corev1.HTTPGetAction{
-		"{}":                        {Path: "/healthz", Port: intstr.FromInt32(9811), Scheme: "HTTP"},
+		"{}":                        {Path: "/healthz", Port: intstr.FromInt32(7951), Scheme: "HTTP"},
 		`{metricsAddress: ":1234"}`: {Path: "/healthz", Port: intstr.FromInt32(1234), Scheme: "HTTP"},
-		"{secureMetrics: true}":     {Path: "/healthz", Port: intstr.FromInt32(9811), Scheme: "HTTPS"},
+		"{secureMetrics: true}":     {Path: "/healthz", Port: intstr.FromInt32(7951), Scheme: "HTTPS"},
 	} {
 		objects := renderObjects(t, deploymentValues+"config: {http: "+http+"}")
 		container := podSpecs(t, objects)["unstale"].Containers[0]
@@ -84,9 +84,9 @@ func TestDeploymentInvalidValues(t *testing.T) {
 		"config: {gossip: {port: 1234}}":                     "config.gossip",
 		"gossip: {existingSecret: a}":                        "gossip.existingSecret",
 		`config: {http: {metricsAddress: ""}}`:               "that the kubelet can probe",
-		`config: {http: {metricsAddress: "127.0.0.1:9811"}}`: "that the kubelet can probe",
-		`config: {http: {metricsAddress: "localhost:9811"}}`: "that the kubelet can probe",
-		`config: {http: {metricsAddress: "[::1]:9811"}}`:     "that the kubelet can probe",
+		`config: {http: {metricsAddress: "127.0.0.1:7951"}}`: "that the kubelet can probe",
+		`config: {http: {metricsAddress: "localhost:7951"}}`: "that the kubelet can probe",
+		`config: {http: {metricsAddress: "[::1]:7951"}}`:     "that the kubelet can probe",
 	} {
 		t.Run(values, func(t *testing.T) { assertRejected(t, wantErr, deploymentValues+values) })
 	}
@@ -124,7 +124,7 @@ func TestDeployment(t *testing.T) {
 
 	// An address of its own stands in for the pod's network namespace, so that no port collides.
 	ip := apiserver.LoopbackIP()
-	text := strings.NewReplacer("127.0.0.1", ip, "metricsAddress: :9811", "metricsAddress: "+ip+":9811\n  debugAddress: "+ip+":9810").
+	text := strings.NewReplacer("127.0.0.1", ip, "metricsAddress: :7951", "metricsAddress: "+ip+":7951\n  debugAddress: "+ip+":7950").
 		Replace(agentConfigText(t, c.objects))
 	configFile := filepath.Join(t.TempDir(), "unstale.yaml")
 	writeFile(t, configFile, text)

@@ -80,7 +80,7 @@ config: {enforce: [nodeRecovery], presets: [], nodeRecovery: {label: a/b, prune:
 		{name: "recovery without actions", values: "config: {enforce: [nodeRecovery], presets: [], nodeRecovery: {}}"},
 		{name: "static peers and authenticated endpoints", values: `
 gossip: {existingSecret: a}
-config: {gossip: {peers: ["192.0.2.1:7947"], port: 1234}, http: {debugAddress: ":9810", secureMetrics: true}}`},
+config: {gossip: {peers: ["192.0.2.1:7947"], port: 1234}, http: {debugAddress: ":7950", secureMetrics: true}}`},
 		{name: "insecure gossip and a long name", values: `
 config: {enforce: [nfd], gossip: {insecure: true}, presets: [nfd]}
 fullnameOverride: ` + strings.Repeat("unstale-", 10)},

@@ -268,8 +268,8 @@ func TestRBAC(t *testing.T) {
 func TestAuthenticationRules(t *testing.T) {
 	for http, want := range map[string][]kube.Rule{
 		`{}`:                           nil,
-		`{debugAddress: "[::1]:9810"}`: nil,
-		`{debugAddress: ":9810"}`:      server.AccessRules(),
+		`{debugAddress: "[::1]:7950"}`: nil,
+		`{debugAddress: ":7950"}`:      server.AccessRules(),
 		`{secureMetrics: true}`:        server.AccessRules(),
 	} {
 		granted := rolePermissions(t, renderObjects(t, "config: {http: "+http+"}"), "unstale")
@@ -513,7 +513,7 @@ func TestInvalidValues(t *testing.T) {
 		},
 		{
 			name:    "PodMonitor with metrics on loopback",
-			values:  "{podMonitor: {enabled: true}, config: {http: {metricsAddress: \"127.0.0.1:9811\"}}}",
+			values:  "{podMonitor: {enabled: true}, config: {http: {metricsAddress: \"127.0.0.1:7951\"}}}",
 			wantErr: "metricsAddress",
 		},
 		{
@@ -909,10 +909,10 @@ func TestProbes(t *testing.T) {
 		address string
 		want    *corev1.HTTPGetAction
 	}{
-		{name: "IPv4 loopback", address: "127.0.0.1:9810", want: healthz(corev1.URISchemeHTTP, "127.0.0.1", 9810)},
+		{name: "IPv4 loopback", address: "127.0.0.1:7950", want: healthz(corev1.URISchemeHTTP, "127.0.0.1", 7950)},
 		{name: "IPv6 loopback", address: "[::1]:99", want: healthz(corev1.URISchemeHTTP, "::1", 99)},
-		{name: "all interfaces", address: ":9810", want: healthz(corev1.URISchemeHTTPS, "", 9810)},
-		{name: "external IP", address: "192.0.2.1:9810", want: healthz(corev1.URISchemeHTTPS, "192.0.2.1", 9810)},
+		{name: "all interfaces", address: ":7950", want: healthz(corev1.URISchemeHTTPS, "", 7950)},
+		{name: "external IP", address: "192.0.2.1:7950", want: healthz(corev1.URISchemeHTTPS, "192.0.2.1", 7950)},
 		{name: "disabled", address: "", want: nil},
 	}
 	for _, test := range tests {

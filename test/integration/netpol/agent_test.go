@@ -30,8 +30,8 @@ import (
 
 // Each agent has its own network namespace, so all use the default ports.
 const (
-	debugURL   = "http://127.0.0.1:9810/debug"
-	metricsURL = "http://127.0.0.1:9811/metrics"
+	debugURL   = "http://127.0.0.1:7950/debug"
+	metricsURL = "http://127.0.0.1:7951/metrics"
 )
 
 const configTemplate = `apiVersion: unstale.dev/v1alpha1

@@ -156,7 +156,7 @@ func (f *fixture) startAgent() (stop func(), log *logBuffer) {
 	f.Helper()
 	config := filepath.Join(f.stateDir, "unstale.yaml")
 	ip := apiserver.LoopbackIP()
-	f.debugAddress = fmt.Sprint(ip, ":9810")
+	f.debugAddress = fmt.Sprint(ip, ":7950")
 	// Wine 8 binds a UDP socket to all addresses if no interface has the requested one. The default gossip port would then
 	// collide with the agents of other test processes. The second octet of the IP is unique to this process.
 	gossipPort := 20000 + int(netip.MustParseAddr(ip).As4()[1])

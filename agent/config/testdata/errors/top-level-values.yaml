@@ -16,5 +16,5 @@ gossip:
   peers: [192.0.2.1, "192.0.2.1:0", ":7947", "a_b:7947", "192.0.2.1:+80", "[2001:db8::1]:7947", "host.example.com:7947", "192.0.2.1:70000"]
   service: {namespace: "", name: Un.stale}
 http:
-  debugAddress: ":9810"
-  metricsAddress: ":9810"
+  debugAddress: ":7950"
+  metricsAddress: ":7950"

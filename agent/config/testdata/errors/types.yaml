@@ -12,7 +12,7 @@ gossip:
   keyFile: {path: /keys}
   peers: [1, ~, [a]]
 http:
-  debugAddress: 9810
+  debugAddress: 7950
   secureMetrics: 1
 entries:
 - not a target

@@ -16,7 +16,7 @@ groups:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaledown
       summary: "No unstale agent is being scraped."
       description: >-
-        Either no agent is running, or Prometheus cannot reach http.metricsAddress, which defaults to 127.0.0.1:9811.
+        Either no agent is running, or Prometheus cannot reach http.metricsAddress, which defaults to 127.0.0.1:7951.
 
   # The 2m range bridges a change of reporter. The second term covers agents of which none reports. A hold has its own alert.
   - alert: UnstaleNotHealthy

@@ -66,7 +66,7 @@ failed node, which looks the least loaded.
 {{- $gossip = dict "bindAddress" "127.0.0.1" "peers" (list "127.0.0.1:7947") "insecure" true -}}
 {{- end -}}
 {{- $config := dict "apiVersion" "unstale.dev/v1alpha1" "kind" "AgentConfiguration" "enforce" list "paused" false "report" dict "gossip" $gossip -}}
-{{- if or .Values.podMonitor.enabled (eq .Values.kind "Deployment") }}{{ $_ := set $config "http" (dict "metricsAddress" ":9811") }}{{ end -}}
+{{- if or .Values.podMonitor.enabled (eq .Values.kind "Deployment") }}{{ $_ := set $config "http" (dict "metricsAddress" ":7951") }}{{ end -}}
 {{- if not (hasKey .Values.config "presets") }}{{ $_ := set $config "presets" (include "unstale.detectedPresets" . | fromJsonArray) }}{{ end -}}
 {{- mergeOverwrite $config (deepCopy .Values.config) | toYaml -}}
 {{- end -}}

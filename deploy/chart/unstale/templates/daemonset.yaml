@@ -84,11 +84,11 @@ spec:
         - {name: gossip, containerPort: {{ $gossipPort }}, protocol: TCP}
         - {name: gossip-udp, containerPort: {{ $gossipPort }}, protocol: UDP}
         {{- $http := $settings.config.http | default dict }}
-        {{- with dig "metricsAddress" "127.0.0.1:9811" $http }}
+        {{- with dig "metricsAddress" "127.0.0.1:7951" $http }}
         - {name: metrics, containerPort: {{ regexFind "[0-9]+$" . | atoi }}, protocol: TCP}
         {{- end }}
         {{- /* In the host network, the kubelet reaches the debug endpoint even on a loopback address. */}}
-        {{- with dig "debugAddress" "127.0.0.1:9810" $http }}
+        {{- with dig "debugAddress" "127.0.0.1:7950" $http }}
         {{- include "unstale.probes" (dict "address" . "https" (not (include "unstale.isPrivate" .)) "readinessPath" "/readyz") | nindent 8 }}
         {{- end }}
         resources: {{- toYaml $.Values.resources | nindent 10 }}

@@ -3,7 +3,7 @@
 {{- if (.Values.config.http).secureMetrics }}
 {{- fail "podMonitor.enabled conflicts with config.http.secureMetrics, because the PodMonitor sends no bearer token; disable one of them" }}
 {{- end }}
-{{- if include "unstale.isPrivate" (dig "metricsAddress" ":9811" (.Values.config.http | default dict)) }}
+{{- if include "unstale.isPrivate" (dig "metricsAddress" ":7951" (.Values.config.http | default dict)) }}
 {{- fail "podMonitor.enabled requires a config.http.metricsAddress that Prometheus can reach; unset it, or use a non-loopback address" }}
 {{- end }}
 apiVersion: monitoring.coreos.com/v1

@@ -63,6 +63,6 @@ without a container runtime.
 {{- if $isSet }}{{ fail (printf "%s requires an agent on every node, which kind=Deployment does not run; remove it, or set kind=DaemonSet" $setting) }}{{ end }}
 {{- end }}
 {{- if include "unstale.isPrivate" ($settings.config.http.metricsAddress | default "") }}
-{{- fail "kind=Deployment requires a config.http.metricsAddress that the kubelet can probe; unset it, or use an address such as :9811" }}
+{{- fail "kind=Deployment requires a config.http.metricsAddress that the kubelet can probe; unset it, or use an address such as :7951" }}
 {{- end }}
 {{- end }}
