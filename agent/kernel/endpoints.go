@@ -178,32 +178,21 @@ func convertSlice(s *discoveryv1.EndpointSlice) backend.Slice {
 
 // getBackend implements backend.Collector.GetPod.
 func (c *podClient) getBackend(ctx context.Context, ref podip.PodRef) (*podip.Pod, error) {
-	var pod struct {
-		Metadata struct{ Name, UID string }
-		Status   struct {
-			Phase  podip.Phase
-			PodIPs []struct{ IP string }
-		}
-	}
+	var pod corev1.Pod
 	err := c.getObject(ctx, kube.Ref{Resource: kube.Pods, Namespace: ref.Namespace, Name: ref.Name}, &pod)
 	switch {
 	case kube.IsNotFound(err):
 		return nil, nil
 	case err != nil:
 		return nil, kube.Explain(err, Rules()...)
-	case pod.Metadata.Name != ref.Name || pod.Metadata.UID == "":
+	case pod.Name != ref.Name || pod.UID == "":
 		return nil, fmt.Errorf("get pod %s: the response is not that pod", ref)
 	}
-	ref.UID = pod.Metadata.UID
-	current := &podip.Pod{PodRef: ref, Phase: pod.Status.Phase}
-	for _, podIP := range pod.Status.PodIPs {
-		ip, err := netip.ParseAddr(podIP.IP)
-		if err != nil {
-			return nil, fmt.Errorf("get pod %s: %w", ref, err)
-		}
-		current.IPs = append(current.IPs, ip.Unmap())
+	current := convertPod(&pod, nil)
+	if len(current.IPs) < len(pod.Status.PodIPs) { // convertPod skips an invalid IP, which would then look released
+		return nil, fmt.Errorf("get pod %s: status.podIPs has an invalid IP: %v", ref, pod.Status.PodIPs)
 	}
-	return current, nil
+	return &current, nil
 }
 
 // EndpointPods returns the pods under which any EndpointSlice lists ip. See backend.Index.Pods.

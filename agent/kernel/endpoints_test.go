@@ -10,14 +10,20 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"go.uber.org/zap"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -59,38 +65,114 @@ func TestConvertSlice(t *testing.T) {
 	}
 }
 
-// TestGetBackend verifies that only the API server's own answer counts as proof that a pod is deleted or replaced.
-func TestGetBackend(t *testing.T) {
-	const notFound = `{"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "NotFound", "code": 404,
-		"details": {"kind": "pods", "name": "web"}}`
+// TestBackendVerdict takes the API server's answer about a backend that has left its EndpointSlice to the verdict on its connection.
+func TestBackendVerdict(t *testing.T) {
+	const (
+		notFound = `{"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "NotFound", "code": 404,
+			"details": {"kind": "pods", "name": "web"}}`
+
+		running    = `{"running": {"startedAt": "2027-01-04T10:00:00Z"}}`
+		waiting    = `{"waiting": {"reason": "ContainerCreating"}}`
+		completed  = `{"terminated": {"exitCode": 0, "reason": "Completed"}}`
+		terminated = `{"terminated": {"exitCode": 255, "reason": "Unknown"}}`
+	)
+	// pod takes the status of the condition PodReadyToStartContainers as sandbox, and the states of three containers.
+	pod := func(phase, podIPs, sandbox, init, sidecar, main string) string {
+		return fmt.Sprintf(`{"metadata": {"namespace": "ns", "name": "web", "uid": "uid"},
+			"spec": {"initContainers": [{"name": "init"}, {"name": "sidecar", "restartPolicy": "Always"}], "containers": [{"name": "main"}]},
+			"status": {"phase": %q, "podIPs": [%s], "conditions": [{"type": "PodReadyToStartContainers", "status": %q}],
+				"initContainerStatuses": [{"name": "init", "state": %s}, {"name": "sidecar", "state": %s}],
+				"containerStatuses": [{"name": "main", "state": %s}]}}`, phase, podIPs, sandbox, init, sidecar, main)
+	}
+	rebooted := pod("Running", "", "False", completed, terminated, terminated)
 	tests := []struct {
-		status  int
-		body    string
-		want    *podip.Pod
-		wantErr bool
+		name   string
+		status int
+		body   string
+		want   string
 	}{
-		{200, `{"metadata": {"name": "web", "uid": "uid"}, "status": {"phase": "Failed"}}`, &podip.Pod{PodRef: webPod, Phase: "Failed"}, false},
-		{200, `{"metadata": {"name": "web", "uid": "uid"}, "status": {"podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]}}`,
-			&podip.Pod{PodRef: webPod, IPs: []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1")}}, false},
-		{200, `{"metadata": {"name": "web", "uid": "uid"}, "status": {"podIPs": [{"ip": "010.0.0.1"}]}}`, nil, true},
-		{404, notFound, nil, false},
-		{404, `"no such route"`, nil, true},
-		{200, `{}`, nil, true},
+		// Real kubelets with containerd report these states without an IP. Only after the reboot does the old IP not answer.
+		{"node rebooted", 200, rebooted, "Remove IPReleased"},
+		{"containers outlive the sandbox", 200, pod("Running", "", "False", completed, running, running), "Keep IPInUse"},
+		{"sidecar outlives the sandbox", 200, pod("Pending", "", "False", completed, running, terminated), "Keep IPInUse"},
+		{"runtime lost its database", 200, pod("Running", "", "False", completed, waiting, waiting), "Keep IPInUse"},
+
+		{"terminated in its sandbox", 200, pod("Running", "", "True", completed, terminated, terminated), "Keep IPInUse"},
+		{"no sandbox condition", 200, strings.Replace(rebooted, "PodReadyToStartContainers", "Ready", 1), "Keep IPInUse"},
+		{"terminated with its IP", 200, pod("Running", `{"ip": "10.0.0.1"}`, "False", completed, terminated, terminated), "Keep IPInUse"},
+		{"two IPs", 200, pod("Running", `{"ip": "fd00::1"}, {"ip": "10.0.0.1"}`, "True", completed, running, running), "Keep IPInUse"},
+		{"another IP", 200, pod("Running", `{"ip": "10.0.0.2"}`, "True", completed, running, running), "Remove IPReleased"},
+		{"finished", 200, pod("Failed", `{"ip": "10.0.0.1"}`, "False", completed, terminated, terminated), "Remove PodFinished"},
+		{"replaced", 200, `{"metadata": {"namespace": "ns", "name": "web", "uid": "new"}}`, "Remove PodNotFound"},
+		{"deleted", 404, notFound, "Remove PodNotFound"},
+
+		{"invalid IP", 200, pod("Running", `{"ip": "010.0.0.1"}`, "False", completed, terminated, terminated), "Keep Unconfirmed"},
+		{"invalid second IP", 200, pod("Running", `{"ip": "fd00::1"}, {"ip": "010.0.0.1"}`, "True", completed, running, running), "Keep Unconfirmed"},
+		{"404 from a proxy", 404, `"no such route"`, "Keep Unconfirmed"},
+		{"not a pod", 200, `{}`, "Keep Unconfirmed"},
 	}
 	for _, test := range tests {
-		client, err := kube.NewClient(apiserver.HandlerConfig(func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Content-Type", "application/json")
-			w.WriteHeader(test.status)
-			fmt.Fprint(w, test.body)
-		}), "unstale-test")
-		if err != nil {
-			t.Fatal(err)
-		}
-		got, err := (&podClient{api: client}).getBackend(t.Context(), podip.PodRef{Namespace: "ns", Name: "web", UID: "old"})
-		if !reflect.DeepEqual(got, test.want) || (err != nil) != test.wantErr {
-			t.Errorf("%d %s: got %+v, %v", test.status, test.body, got, err)
-		}
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				decision := decideBackend(t, test.status, test.body)
+				if got := fmt.Sprint(decision.Verdict, " ", decision.Reason); got != test.want {
+					t.Errorf("got %s (%s), want %s", got, decision.Message, test.want)
+				}
+			})
+		})
 	}
+}
+
+// decideBackend lets webPod, with the IP 10.0.0.1, leave its EndpointSlice, and returns the Collector's decision on its connection.
+// status and body are the API server's answer about the pod. It needs virtual time.
+func decideBackend(t *testing.T, status int, body string) (decision verdict.Decision) {
+	t.Helper()
+	client, err := kube.NewClient(apiserver.HandlerConfig(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(status)
+		fmt.Fprint(w, body)
+	}), "unstale-test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	table := oneConnection{ip: netip.MustParseAddr("10.0.0.1"), port: backend.Port{Protocol: 6, Number: 80}, started: time.Now()}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	index := backend.NewIndex()
+	collector := backend.Collector{
+		Index:       index,
+		Table:       table,
+		GracePeriod: 10 * time.Second,
+		GetPod:      (&podClient{api: client}).getBackend,
+		NodePods:    func() []podip.Pod { return nil },
+		OnReports: func(reports []scrub.TargetReport, _ time.Duration) {
+			for _, finding := range reports[0].Findings {
+				decision = finding.Decision
+				cancel()
+			}
+		},
+		Log: zap.NewNop(),
+	}
+
+	index.MarkCurrent()
+	_ = index.Set("web", backend.Slice{Ports: []backend.Port{table.port}, Endpoints: []backend.Endpoint{{IP: table.ip, Pod: webPod}}})
+	time.AfterFunc(time.Second, func() { _ = index.Set("web", backend.Slice{}) })
+	collector.Run(ctx)
+	return decision
+}
+
+// oneConnection is a table for a Collector that only reports.
+type oneConnection struct {
+	backend.Table
+	ip      netip.Addr
+	port    backend.Port
+	started time.Time
+}
+
+func (c oneConnection) ReadDNAT(_ context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry, uint8, uint16)) error {
+	if filter.Has(c.ip) {
+		visit(dataplane.Entry{IP: c.ip, Connection: &dataplane.Connection{Started: c.started}}, c.port.Protocol, c.port.Number)
+	}
+	return nil
 }
 
 func TestSliceWatch(t *testing.T) {

@@ -45,8 +45,7 @@ type Collector struct {
 	Table       Table
 	GracePeriod time.Duration // how long an IP must be absent from all slices
 	Enforce     bool
-	// GetPod reads the UID, phase and IPs of the pod with the given name from the API server. It returns nil only if the API
-	// server confirms that there is none.
+	// GetPod reads the pod with the given name from the API server. It returns nil only if the API server confirms that there is none.
 	GetPod func(context.Context, podip.PodRef) (*podip.Pod, error)
 	// NodePods returns the pods on this node.
 	NodePods  func() []podip.Pod
@@ -205,7 +204,7 @@ func (c *Collector) checkPods(ctx context.Context, d *departure) verdict.Decisio
 	return decision
 }
 
-// decidePod returns Remove if the pod is gone or has another IP. current and err are the results of Collector.GetPod.
+// decidePod returns Remove if the pod is gone or has released the IP. current and err are the results of Collector.GetPod.
 func decidePod(pod podip.PodRef, ip netip.Addr, current *podip.Pod, err error) verdict.Decision {
 	subject := "Service backend " + pod.String()
 	switch {
@@ -217,6 +216,9 @@ func decidePod(pod podip.PodRef, ip netip.Addr, current *podip.Pod, err error) v
 		return verdict.Remove.Because(verdict.PodFinished, subject+" has finished")
 	case len(current.IPs) > 0 && !slices.Contains(current.IPs, ip): // as after a reboot of its node
 		return verdict.Remove.Because(verdict.IPReleased, subject+" has another IP now")
+	case len(current.IPs) == 0 && current.SandboxLost && current.Stopped: // as after a reboot without a network plugin
+		// The old IP can still answer if a container outlives its sandbox, or shows as waiting because the runtime has forgotten it.
+		return verdict.Remove.Because(verdict.IPReleased, subject+" has no IP, and its containers have terminated")
 	}
 	return verdict.Keep.Because(verdict.IPInUse, subject+" left the EndpointSlices, but still exists")
 }

@@ -105,6 +105,55 @@ func TestDeadBackend(t *testing.T) {
 	clientNode.connect(t, "client")
 }
 
+// TestBackendRestartsWithoutIP reboots a backend's machine without a network plugin, so that its pod stays, but gets no IP. A client
+// on another node must be reset, and then reach the Service's other backend.
+func TestBackendRestartsWithoutIP(t *testing.T) {
+	c := useCluster(t)
+	otherNode, clientNode, backendNode := c.machines[0], c.machines[1], c.machines[2]
+	clientNode.waitForConntrackTimestamps(t)
+	clientNode.waitForMode(t, status.Enforce)
+	clientNode.startKubeProxy(t)
+
+	defer c.kubectl(t, "delete", "--ignore-not-found", "service/web", "pod/client", "pod/web-1", "pod/web-2")
+	c.Apply(t, "default", serviceManifest)
+	clientNode.runPod(t, "client")
+	startBackend := func(m *machine, pod string) (ip string) {
+		m.createPod(t, pod, "web")
+		ip = m.waitForPodIP(t, pod, netip.Addr{}).String()
+		m.serve(t, pod)
+		c.waitForEndpoint(t, ip, true)
+		return ip
+	}
+	oldIP := startBackend(backendNode, "web-1")
+	conn, _ := clientNode.connect(t, "client") // to web-1, which is the only backend so far
+	startBackend(otherNode, "web-2")
+
+	if err := backendNode.containerd.DisableNetwork(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { // the pod cannot be deleted without the plugin
+		if err := backendNode.containerd.EnableNetwork(); err != nil {
+			t.Error(err)
+		}
+	}()
+	backendNode.reboot(t)
+	c.waitForEndpoint(t, oldIP, false)
+
+	if _, err := io.WriteString(conn, "request\n"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := readLine(conn, framework.Timeout); !errors.Is(err, syscall.ECONNRESET) {
+		t.Fatalf("the client got the error %v, want a reset", err)
+	}
+	logStep("  ✓ the client was reset")
+	if got := c.kubectl(t, "get", "pod", "web-1", "--output=jsonpath={.status.phase}{.status.podIP}"); got != "Running" {
+		t.Errorf("the pod has the phase and IP %q, want Running and none, so the reset may have another cause", got)
+	}
+	if _, pod := clientNode.connect(t, "client"); pod != "web-2" {
+		t.Errorf("the client reached %s, want web-2", pod)
+	}
+}
+
 // followKernelPlan runs "kernel plan" in the agent's container, and then the commands that it prints for a dead backend. The
 // printed check must tell that backend from a running pod.
 func (m *machine) followKernelPlan(t testing.TB, deadIP, liveIP string) {

@@ -20,7 +20,7 @@ import (
 type machine struct {
 	*cluster
 	number   int
-	starts   int  // number of boots
+	starts   int  // number of boots with an empty disk
 	isolated bool // from its peers or from the API server
 	// kubeletSince and agentSince are when the kubelet and the agent were last restarted. Older status was written by
 	// a previous process.
@@ -41,7 +41,7 @@ func (m *machine) isPoweredOn() bool { return m.containerd != nil }
 // podCIDR returns the IPv4 subnet of the machine's pods.
 func (m *machine) podCIDR() string { return fmt.Sprintf("10.88.%d.0/24", m.number) }
 
-// diskDir returns the directory that holds the machine's files. Each boot gets a new one.
+// diskDir returns the directory that holds the machine's files. Each call of start creates a new one.
 func (m *machine) diskDir() string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("%s.%d", m.name(), m.starts))
 }
@@ -98,7 +98,7 @@ func (m *machine) configureHost(t testing.TB) {
 	t.Helper()
 	// Create a veth pair. One end becomes the machine's eth0, and the other end joins the control plane's bridge
 	// "nodes". Each boot uses a new name, which avoids a collision with the previous boot's pair.
-	veth := fmt.Sprintf("node%d-%d", m.number, m.starts)
+	veth := fmt.Sprintf("node%d-%s", m.number, m.containerd.PID())
 	runCommand(t, exec.Command("ip", "link", "add", veth, "type", "veth", "peer", "name", "eth0", "netns", m.containerd.PID()))
 	runCommand(t, exec.Command("ip", "link", "set", veth, "master", "nodes", "up"))
 	runCommand(t, exec.Command("ip", "route", "replace", m.podCIDR(), "via", m.ip()))
@@ -165,6 +165,18 @@ func (m *machine) powerOff(t testing.TB) {
 		t.Fatal(err)
 	}
 	m.containerd, m.kubelet = nil, nil
+}
+
+// reboot kills the kubelet, containerd and all pods at once, and boots the machine again with the same disk.
+func (m *machine) reboot(t testing.TB) {
+	t.Helper()
+	logStep("Rebooting %s", m.name())
+	m.agentSince, m.kubelet = apiNow(), nil
+	if err := m.containerd.Reboot(); err != nil {
+		t.Fatal(err)
+	}
+	m.configureHost(t)
+	m.startKubelet(t)
 }
 
 // waitForReady waits until the machine's Node is Ready. It ignores a condition that a previous kubelet process reported.

@@ -268,6 +268,20 @@ func (c *Containerd) PID() string { return fmt.Sprint(c.process.cmd.Process.Pid)
 // Close kills containerd and all other processes of the node, like a power failure.
 func (c *Containerd) Close() error { return errors.Join(c.process.kill(), c.removeCgroups()) }
 
+// Reboot kills all processes of the node, and starts containerd in new namespaces. Its images and its records of pods survive, but
+// not the files that a real machine keeps in /run.
+func (c *Containerd) Reboot() error {
+	if err := c.Close(); err != nil {
+		return err
+	}
+	for _, dir := range []string{"state", "host/run"} {
+		if err := os.RemoveAll(filepath.Join(c.dir, dir)); err != nil {
+			return err
+		}
+	}
+	return c.start()
+}
+
 // removeCgroups deletes the cgroups of the killed containers, which would otherwise leak.
 func (c *Containerd) removeCgroups() error {
 	// The state directory of a container and its cgroups are all named after the container's ID.
