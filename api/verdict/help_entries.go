@@ -1,18 +1,12 @@
 package verdict
 
-// These texts say what to check after the kubelet of a deleted Node was restarted. The new Node can get another podCIDR, while flannel
-// keeps the old one, so the Node is Ready although its pod network is broken. With Cilium, it is partly broken.
-//
-// The test needs a new pod, because an old one can be unreachable on a node that works. It starts from a host, because with Cilium,
-// a test from a pod passes. It allows a few minutes, in which Calico repairs itself. The remedy is a reboot, because restarting only
-// flanneld leaves new pods without an IP. Every Node gets the warning about the majority, because it can return without its role label.
 const (
-	// CheckPodNetwork is the full text, in complete sentences.
-	CheckPodNetwork = "A Node that returns can get another range of pod IPs. If, after a few minutes, even a new pod on it gets no IP, " +
-		"or is unreachable from another node's host, reboot its machine, unless that would cost the control plane its majority."
-	// CheckPodNetworkClause is the short form, for errors and help. It has neither a capital letter nor a period.
-	CheckPodNetworkClause = "if new pods on a Node that has returned stay unreachable from another node's host, reboot its machine, " +
-		"unless that would cost the control plane its majority"
+	// CheckPodNetwork follows the advice to bring a deleted Node back, and needs ReturnedNodeURL as its link. The new Node can get another
+	// podCIDR, while flannel keeps the old one. With Cilium, its pod network is partly broken. The sentence names no test and no reboot,
+	// because once several Nodes have returned, a test from a broken one blames the wrong machine.
+	CheckPodNetwork = "A Node that returns can be Ready with a broken pod network, so test and repair it as the linked page says."
+	// ReturnedNodeURL links to the steps that test and repair the pod network of a Node that was deleted, and has registered again.
+	ReturnedNodeURL = "https://github.com/unstale/unstale/blob/main/docs/troubleshooting/dead-nodes.md#a-deleted-node-has-returned"
 )
 
 // entryHelp follows the order of the rules in packages sweep and objects.
@@ -72,7 +66,7 @@ var entryHelp = HelpSection{
 			Meaning: "The Node has been missing for a grace period, but its unstale agent is still running.",
 			Advice: "If one Node was deleted by mistake, restart its kubelet now. " +
 				"If several were, or you cannot do it at once, first pause the agents, and resume when all are back. " +
-				"Afterward, " + CheckPodNetworkClause + ". " +
+				CheckPodNetwork + " " + ReturnedNodeURL + " " +
 				"If the Node is meant to be gone, stop that Node's pods on its machine, including the agent, but not an API server or etcd.",
 		},
 		{

@@ -205,7 +205,8 @@ func signOfLife(node *scan.Node) string {
 	case node.AddressOf != "":
 		return leave + "It is an address of the Node " + node.AddressOf + ", which exists. Run this command for that Node."
 	case node.AgentRuns:
-		return leave + "The machine is on: its unstale agent is still running. " + registerOrStop(node.Name) + " Then run this command again in a few minutes."
+		return leave + "The machine is on: its unstale agent is still running. " + registerOrStop(node.Name) +
+			" Then run this command again in a few minutes. " + verdict.ReturnedNodeURL
 	}
 	return ""
 }

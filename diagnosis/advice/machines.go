@@ -12,7 +12,6 @@ const (
 	outOfService    = corev1.TaintNodeOutOfService + "=nodeshutdown:NoExecute"
 	nodeRecoveryURL = "https://github.com/unstale/unstale/blob/main/docs/concepts/node-recovery.md"
 	renamedHostsURL = stuck.HelpURL + "#renamed-hosts"
-	returnedNodeURL = stuck.HelpURL + "#a-deleted-node-has-returned"
 )
 
 func untaint(f *facts) *stuck.Step {
@@ -175,7 +174,7 @@ func checkRenamedHost(f *facts) *stuck.Step {
 // registerOrStop never says to power off the machine of a deleted Node, which may be running under a new name, or as the control plane.
 //
 // For one Node, the restart comes first, because a pause does not keep Kubernetes from deleting its pods after about a minute. For several,
-// the pause does, because the last Node to return can miss the hold.
+// the pause does, because the last Node to return can miss the hold. The caller must add verdict.ReturnedNodeURL.
 func registerOrStop(node string) string {
 	return "If one Node was deleted by mistake, restart its kubelet now. If several were, or you cannot do it at once, first pause the agents, " +
 		"and resume when all are back. " + verdict.CheckPodNetwork + " If the Node is meant to be gone, stop its pods on the machine of " + node +
@@ -185,13 +184,15 @@ func registerOrStop(node string) string {
 func repairKubelet(f *facts) *stuck.Step {
 	remedy := f.repairOrStop("Restart the kubelet of "+f.Name+" and check its connection to the API server", "power the machine off.")
 	outcome := "Once the machine is off, its agent is reported as missing within a few minutes, and other steps follow."
+	var helpURL string
 	if f.gone {
-		remedy, outcome = registerOrStop(f.Name), "Other steps follow a few minutes after its agent has stopped."
+		remedy, outcome, helpURL = registerOrStop(f.Name), "Other steps follow a few minutes after its agent has stopped.", verdict.ReturnedNodeURL
 	}
 	step := &stuck.Step{
 		Action:      stuck.RepairMachine,
 		Instruction: "The machine is on, because its unstale agent is still running. Its pods may therefore be running too. " + remedy,
 		Expect:      "Until then, do not free its pods or volumes, because a second copy of a pod can corrupt data. " + outcome,
+		HelpURL:     helpURL,
 	}
 	if f.Tainted {
 		step.Instruction += " Unless you power it off, remove the out-of-service taint, but first " + beforeUntaint(f)

@@ -83,20 +83,22 @@ func waitForPods(f *facts) *stuck.Step {
 	// server's kubelet restarts its control plane. Unlike registerOrStop, this asks for no pause if the restart is impossible, because
 	// the machine may never return.
 	start := "If a Ready worker Node was deleted by mistake, restart its kubelet now; if several were, pause any unstale agents first. Otherwise, wait a minute."
-	afterRestart := " " + verdict.CheckPodNetwork
+	afterRestart, helpURL := " "+verdict.CheckPodNetwork, verdict.ReturnedNodeURL
 	if f.RenamedTo != "" { // its kubelet would not register this name again
-		start, afterRestart = "Wait a minute.", ""
+		start, afterRestart, helpURL = "Wait a minute.", "", ""
 	}
 	step := &stuck.Step{
 		Action: stuck.Wait,
 		Instruction: start + " Kubernetes deletes these pods by itself. If the Node stays deleted and " + f.machine() +
-			" is still on, stop them there, or they can run twice." + afterRestart,
+			" is still on, stop them there, or they can run twice.",
 		// A managed cluster may not show the controller manager's log, but the error of a dry run names the webhook.
-		Expect: checkControllerManager + " Also try to delete these pods with --dry-run=server, in case an admission webhook or policy refuses that.",
+		Expect:  checkControllerManager + " Also try to delete these pods with --dry-run=server, in case an admission webhook or policy refuses that.",
+		HelpURL: helpURL,
 	}
 	if len(f.attachments) > 0 {
 		step.Expect += " Their volumes stay attached for 6 minutes more. Run this command again once the pods are gone, to free the volumes sooner."
 	}
+	step.Expect += afterRestart // next to its link
 	return step
 }
 
@@ -137,7 +139,7 @@ func deleteEarlierPod(f *facts) *stuck.Step {
 			Action:      stuck.Wait,
 			Instruction: "Wait a few minutes, while the kubelet removes these pods.",
 			Expect:      "If they are still there 5 minutes after their deadline, read the kubelet's log. " + verdict.CheckPodNetwork,
-			HelpURL:     returnedNodeURL,
+			HelpURL:     verdict.ReturnedNodeURL,
 		}
 	}
 	return &stuck.Step{
@@ -146,8 +148,8 @@ func deleteEarlierPod(f *facts) *stuck.Step {
 			"ignore podCIDRs, so leave a pod that works. Deleting a pod loses its emptyDir data. " +
 			"If new pods work on this Node, but " + p.String() + " is unreachable:",
 		Args:        deletePodArgs(p),
-		Expect:      "Its controller then replaces it. Nothing recreates a pod that has no controller.",
-		HelpURL:     returnedNodeURL,
+		Expect:      "Its controller then replaces it. Nothing recreates a pod that has no controller. To test the pod network, or if new pods do not work, see:",
+		HelpURL:     verdict.ReturnedNodeURL,
 		CanLoseData: true,
 	}
 }

@@ -2,11 +2,13 @@ package advice
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/storage"
@@ -16,44 +18,52 @@ import (
 )
 
 // TestStepAfterMistakenDeletion verifies the order of the actions, because only a restart within about a minute saves a Node's pods.
-// The reboot repairs the pod network of a Node that has returned, so it must follow each restart, and nothing else.
+// The check of the pod network and its link must follow each restart, and nothing else. Only the linked page may order a reboot.
 func TestStepAfterMistakenDeletion(t *testing.T) {
+	stepFor := func(n stuck.Node) string {
+		n.Name, n.State = "w", stuck.Deleted
+		return stepText(NextStep(&n, nil, Cluster{Complete: true}))
+	}
 	withPods := func(n stuck.Node) string {
-		n.Name, n.State, n.Pods = "w", stuck.Deleted, []stuck.Pod{{Name: "db-0"}}
-		return NextStep(&n, nil, Cluster{Complete: true}).Instruction
+		n.Pods = []stuck.Pod{{Name: "db-0"}}
+		return stepFor(n)
 	}
 	withoutPods := func(n stuck.Node) string {
 		n.Name, n.State = "w", stuck.Deleted
 		return (&Adviser{}).ForLeftovers(&scan.Result{Nodes: []*scan.Node{{Node: n}}}, "w")[0].Text
 	}
 	withVolume := func(n stuck.Node) string {
-		n.Name, n.State, n.Attachments = "w", stuck.Deleted, []storage.Attachment{{Name: "disk"}}
-		return NextStep(&n, nil, Cluster{Complete: true}).Instruction
+		n.Attachments = []storage.Attachment{{Name: "disk"}}
+		return stepFor(n)
 	}
 	renamed := stuck.Node{AgentRuns: true, RenamedTo: "w.example.com"}
-	actions := regexp.MustCompile(`restart|pause|resume|wait|reboot`)
+	actions := regexp.MustCompile(`restart|pause|resume|wait|reboot|network|<link>`)
 	for name, tc := range map[string]struct{ text, want string }{
-		"pods":                       {withPods(stuck.Node{}), "restart pause wait reboot"},
-		"pods and an agent":          {withPods(stuck.Node{AgentRuns: true}), "restart pause wait reboot"},
-		"only an agent":              {withoutPods(stuck.Node{AgentRuns: true}), "restart pause resume reboot"},
-		"a volume and an agent":      {withVolume(stuck.Node{AgentRuns: true}), "restart pause resume reboot"},
-		"help":                       {verdict.LookupHelp(string(verdict.AgentWithoutNode)).Advice, "restart pause resume reboot"},
-		"no Nodes":                   {liveness.NoNodesRemedy, "pause restart resume reboot"},
+		"pods":                       {withPods(stuck.Node{}), "restart pause wait network <link>"},
+		"pods and an agent":          {withPods(stuck.Node{AgentRuns: true}), "restart pause wait network <link>"},
+		"only an agent":              {withoutPods(stuck.Node{AgentRuns: true}), "restart pause resume network <link>"},
+		"a volume and an agent":      {withVolume(stuck.Node{AgentRuns: true}), "restart pause resume network <link>"},
+		"help":                       {verdict.LookupHelp(string(verdict.AgentWithoutNode)).Advice, "restart pause resume network <link>"},
+		"help for a hold":            {verdict.LookupHelp(string(v1alpha1.TooManyStale)).Advice, "pause pause resume network <link> wait"},
+		"no Nodes":                   {liveness.NoNodesRemedy, "pause restart resume network <link>"},
 		"renamed host with pods":     {withPods(renamed), "wait"},
 		"renamed host":               {withoutPods(renamed), ""},
 		"renamed host with a volume": {withVolume(renamed), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			framework.Equal(t, strings.Join(actions.FindAllString(strings.ToLower(tc.text), -1), " "), tc.want)
-			if strings.Contains(tc.want, "reboot") && !rebootIfBroken.MatchString(tc.text) {
-				t.Errorf("the reboot lacks a condition: %s", tc.text)
+			words := strings.Fields(tc.text) // a link is usable only if no punctuation follows it
+			if i := slices.Index(words, verdict.ReturnedNodeURL); i >= 0 {
+				words[i] = "<link>"
 			}
+			framework.Equal(t, strings.Join(actions.FindAllString(strings.ToLower(strings.Join(words, " ")), -1), " "), tc.want)
 		})
 	}
 }
 
-// rebootIfBroken matches a sentence that has all conditions for the reboot of a Node that has returned.
-var rebootIfBroken = regexp.MustCompile(`[Ii]f[^.]* new pod[^.]* another node's host, reboot[^.]* unless[^.]* majority`)
+// stepText returns the sentences and the link of a step, in the order in which they are printed.
+func stepText(step *stuck.Step) string {
+	return step.Instruction + " " + step.Expect + " " + step.HelpURL
+}
 
 // TestStepAfterNodeHasReturned verifies that the pod network is checked before a pod is deleted. A Node can return without its role
 // label, so the step must be the same for every Node.
@@ -66,14 +76,15 @@ func TestStepAfterNodeHasReturned(t *testing.T) {
 	step := stepFor(pod, false)
 	framework.Equal(t, step.Action, stuck.DeletePod)
 	framework.Equal(t, stepFor(pod, true), step)
-	want := regexp.MustCompile(rebootIfBroken.String() + `.* ignore podCIDRs.* If new pods work[^.]* shop/web is unreachable:$`)
-	if !want.MatchString(step.Instruction) {
-		t.Errorf("the step does not match %s: %s", want, step.Instruction)
+	want := regexp.MustCompile(`broken pod network.* ignore podCIDRs.* If new pods work[^.]* shop/web is unreachable: .* if new pods do not work, see: ` +
+		regexp.QuoteMeta(verdict.ReturnedNodeURL) + `$`)
+	if text := stepText(step); !want.MatchString(text) || strings.Contains(text, "reboot") {
+		t.Errorf("the step orders a reboot, or does not match %s: %s", want, text)
 	}
 
 	// This is the last step, because the scan shows nothing once the pod is gone.
 	pod.Terminating = true
-	if step := stepFor(pod, false); step.Action != stuck.Wait || !rebootIfBroken.MatchString(step.Expect) {
+	if step := stepFor(pod, false); step.Action != stuck.Wait || !strings.HasSuffix(stepText(step), verdict.CheckPodNetwork+" "+verdict.ReturnedNodeURL) {
 		t.Errorf("want a wait, followed by the check of the pod network: %+v", step)
 	}
 }

@@ -76,7 +76,7 @@ func classifyDeleted(target *status.Target, item *status.Item, o liveness.Observ
 	case o.Member:
 		return v1alpha1.Blocked, keep(verdict.AgentWithoutNode,
 			"the Node is gone, but its agent is running; if the Node was deleted by mistake, restart the kubelet; if several were, pause the agents first; "+
-				"afterward, check its pod network") // this is also a heading in why, so only the reason's help says how
+				"afterward, check its pod network") // this is also a heading in why, so only the reason's help has the link
 	case target.ReportOnly:
 		return v1alpha1.Blocked, keep(verdict.ReportOnly, "the Node is gone, but the target only reports")
 	case now.Before(item.LeaseExpiry):

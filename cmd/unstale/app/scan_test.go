@@ -41,7 +41,7 @@ func TestScan(t *testing.T) {
 		deleted: deleted,
 	}
 
-	f.runWithPresets().expect(t, exitFailed, "the API server returned no Nodes", "first pause any unstale agents", "restart the kubelets", "reboot")
+	f.runWithPresets().expect(t, exitFailed, "the API server returned no Nodes", "first pause any unstale agents", "restart the kubelets", "pod network")
 	server.CreateNodes(t, live...)
 	f.expectGoldenText("scan-clean.txt", f.runWithPresets("--exit-code").expect(t, exitOK).stdout)
 
