@@ -48,7 +48,7 @@ var nodeHelp = HelpSection{
 		},
 		{
 			Name: "InsufficientMembers", Verdict: "Refuse",
-			Meaning: "The pruner reaches the agents of at most half of the Ready Nodes, so it might be isolated.",
+			Meaning: "The pruner reaches the agents of at most half of the Ready Nodes, so it might be isolated. Nodes without an agent, such as virtual ones, count as unreachable.",
 			Advice:  "Check the agents' logs, and restore the network between them.",
 		},
 		{
