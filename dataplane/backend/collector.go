@@ -217,7 +217,8 @@ func decidePod(pod podip.PodRef, ip netip.Addr, current *podip.Pod, err error) v
 	case len(current.IPs) > 0 && !slices.Contains(current.IPs, ip): // as after a reboot of its node
 		return verdict.Remove.Because(verdict.IPReleased, subject+" has another IP now")
 	case len(current.IPs) == 0 && current.SandboxLost && current.Stopped: // as after a reboot without a network plugin
-		// The old IP can still answer if a container outlives its sandbox, or shows as waiting because the runtime has forgotten it.
+		// An empty IP alone proves nothing. The old IP still answers if a container outlives its sandbox, or if it shows as waiting
+		// because the runtime has lost its database.
 		return verdict.Remove.Because(verdict.IPReleased, subject+" has no IP, and its containers have terminated")
 	}
 	return verdict.Keep.Because(verdict.IPInUse, subject+" left the EndpointSlices, but still exists")

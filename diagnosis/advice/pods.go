@@ -83,22 +83,23 @@ func waitForPods(f *facts) *stuck.Step {
 	// server's kubelet restarts its control plane. Unlike registerOrStop, this asks for no pause if the restart is impossible, because
 	// the machine may never return.
 	start := "If a Ready worker Node was deleted by mistake, restart its kubelet now; if several were, pause any unstale agents first. Otherwise, wait a minute."
-	afterRestart, helpURL := " "+verdict.CheckPodNetwork, verdict.ReturnedNodeURL
 	if f.RenamedTo != "" { // its kubelet would not register this name again
-		start, afterRestart, helpURL = "Wait a minute.", "", ""
+		start = "Wait a minute."
 	}
 	step := &stuck.Step{
 		Action: stuck.Wait,
 		Instruction: start + " Kubernetes deletes these pods by itself. If the Node stays deleted and " + f.machine() +
 			" is still on, stop them there, or they can run twice.",
 		// A managed cluster may not show the controller manager's log, but the error of a dry run names the webhook.
-		Expect:  checkControllerManager + " Also try to delete these pods with --dry-run=server, in case an admission webhook or policy refuses that.",
-		HelpURL: helpURL,
+		Expect: checkControllerManager + " Also try to delete these pods with --dry-run=server, in case an admission webhook or policy refuses that.",
 	}
 	if len(f.attachments) > 0 {
 		step.Expect += " Their volumes stay attached for 6 minutes more. Run this command again once the pods are gone, to free the volumes sooner."
 	}
-	step.Expect += afterRestart // next to its link
+	if f.RenamedTo == "" {
+		step.Expect += " " + verdict.CheckPodNetwork
+		step.HelpURL = verdict.ReturnedNodeURL
+	}
 	return step
 }
 

@@ -2,7 +2,6 @@ package advice
 
 import (
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -51,11 +50,8 @@ func TestStepAfterMistakenDeletion(t *testing.T) {
 		"renamed host with a volume": {withVolume(renamed), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			words := strings.Fields(tc.text) // a link is usable only if no punctuation follows it
-			if i := slices.Index(words, verdict.ReturnedNodeURL); i >= 0 {
-				words[i] = "<link>"
-			}
-			framework.Equal(t, strings.Join(actions.FindAllString(strings.ToLower(strings.Join(words, " ")), -1), " "), tc.want)
+			text := strings.ReplaceAll(tc.text+" ", verdict.ReturnedNodeURL+" ", "<link> ") // punctuation after a link would break it
+			framework.Equal(t, strings.Join(actions.FindAllString(strings.ToLower(text), -1), " "), tc.want)
 		})
 	}
 }
