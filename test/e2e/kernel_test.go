@@ -163,9 +163,11 @@ func (m *machine) killSandbox(t testing.TB, name string) {
 	}
 }
 
+// sandboxID goes by the pod's UID, because the sandbox of a deleted pod with the same name stays until the kubelet collects it.
 func (m *machine) sandboxID(t testing.TB, pod string) string {
 	t.Helper()
-	filter := `labels."io.kubernetes.pod.name"==` + pod + `,labels."io.cri-containerd.kind"==sandbox`
+	uid := m.Get(t, apiserver.Pods, "default", pod).GetUID()
+	filter := `labels."io.kubernetes.pod.uid"==` + string(uid) + `,labels."io.cri-containerd.kind"==sandbox`
 	return strings.TrimSpace(runCommand(t, m.containerd.Ctr("containers", "list", "--quiet", filter)))
 }
 
