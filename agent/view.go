@@ -51,7 +51,8 @@ func (a *Agent) health() (v1alpha1.State, string) {
 	case cfg.Report.Name == "":
 		return v1alpha1.NoAgents, "report.name is empty, so the agents do not report their health"
 	}
-	return a.reporter.Get(context.Background()).State(time.Now())
+	reported := a.reporter.Get(context.Background())
+	return reported.State(a.client.Now().Nearest(reported.LastHeartbeatTime.Time))
 }
 
 func (a *Agent) status() server.Status {
@@ -171,10 +172,11 @@ func (a *Agent) targets() []server.Target {
 	}
 
 	reported := a.reporter.Get(context.Background())
+	now := a.client.Now().Nearest(reported.LastHeartbeatTime.Time)
 	for i := range targets {
 		name := targets[i].Target
 		targets[i].Owners = sets.List(sets.New(owners[name]...))
-		targets[i].SetResults(a.opts.Node, a.recorder.Status(name), reported)
+		targets[i].SetResults(a.opts.Node, a.recorder.Status(name), reported, now)
 		// The SweepReport lags behind, may not exist, and does not count the removals from kernel tables.
 		targets[i].Removed = max(targets[i].Removed, a.metrics.Removed(name))
 		if targets[i].Kind == kernel.Kind {

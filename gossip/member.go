@@ -56,7 +56,7 @@ type Metadata struct {
 	Windows  bool // whether the member runs on Windows, which has other kernel tables
 	// KeySet is the member's Keys.Hash, or 0 if it has no key file.
 	KeySet uint32
-	// Incarnation identifies the process by its start time, in Unix nanoseconds on its own clock.
+	// Incarnation identifies the process by its start time, in Unix nanoseconds. See Config.StartTime.
 	Incarnation uint64
 	Version     string // binary version, possibly truncated
 }

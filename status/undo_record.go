@@ -127,12 +127,11 @@ func (u UndoLog) ForTarget(name string) UndoLog {
 // Write preserves the undo records for one request, before the caller sends that request. It sets each record's type,
 // cluster UID and time, and logs the record. If u.Save is set, Write also passes the records to u.Save. The caller must
 // not send the request if Write returns an error. The receiver must come from ForTarget.
-func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
-	now := time.Now().UTC()
+func (u UndoLog) Write(now time.Time, reason verdict.Reason, records ...UndoRecord) error {
 	for i := range records {
 		records[i].TypeMeta = UndoRecordType
 		records[i].ClusterUID = u.ClusterUID
-		records[i].Time = now
+		records[i].Time = now.UTC()
 
 		logged := records[i]
 		logged.Manifest = nil // it may be confidential

@@ -30,7 +30,9 @@ type Options struct {
 	Cluster *gossip.Cluster
 	// GracePeriod returns how long a new owner waits before it removes anything. A reload can change it.
 	GracePeriod func() time.Duration
-	Roster      RosterFunc
+	// Now returns the time by the clock of the members' start times.
+	Now    func() time.Time
+	Roster RosterFunc
 	// VerifyMembers must be true if Roster sets Roster.Endpoints.
 	VerifyMembers bool
 	// HealthCheck returns an error if this agent cannot do an owner's work.
@@ -120,7 +122,7 @@ func (e *Elector) waitForState(ctx context.Context, condition func(*State) bool)
 // during shutdown.
 func (e *Elector) Ranking() (active, others []string) {
 	members := e.VerifiedMembers()
-	cutoff := time.Now().Add(-e.minAge())
+	cutoff := e.opts.Now().Add(-e.minAge())
 	active, _ = elect(members, activeSetSize, cutoff)
 
 	var eligible, ineligible []string
@@ -184,7 +186,7 @@ func (e *Elector) Run(ctx context.Context) {
 func (e *Elector) sync(ctx context.Context) time.Duration {
 	now := time.Now()
 	c := &e.checker
-	cutoff := now.Add(-e.minAge())
+	cutoff := e.opts.Now().Add(-e.minAge())
 	members := e.opts.Cluster.Members()
 	verified := c.takeCensus(members).verified
 

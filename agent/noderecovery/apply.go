@@ -139,7 +139,7 @@ func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (re
 	if d.Verdict == Prune {
 		// Several pruners may run at once. This record limits them to a total of one deletion per pruneInterval.
 		next := r.state
-		next.LastDeletionTime = metav1.NewMicroTime(r.serverNow().Truncate(time.Microsecond))
+		next.LastDeletionTime = metav1.NewMicroTime(r.ServerNow().Truncate(time.Microsecond))
 		if !r.writeState(ctx, next) {
 			if r.paused != "" {
 				return newDecision(Refuse, Paused, "paused: %s", r.paused), false
@@ -162,7 +162,7 @@ func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (re
 	err := r.writeNode(ctx, node, d.Verdict)
 	status.AddToHistory(r.History, err, ActionReasons[d.Verdict], status.UndoRecord{
 		TypeMeta: status.UndoRecordType,
-		Time:     r.Now().UTC(),
+		Time:     r.client.Timestamp().UTC(),
 		Target:   v1alpha1.RecoveryTarget,
 		Node:     node.Name,
 		Object:   status.ObjectRef{Version: kube.Nodes.Version, Resource: kube.Nodes.Resource, Name: node.Name, UID: types.UID(node.UID)},
@@ -209,7 +209,7 @@ func (r *run) writeNode(ctx context.Context, node *NodeView, v verdict.Verdict) 
 	var err error
 	switch v {
 	case Taint:
-		err = taintNode(ctx, r.client, node, r.serverNow())
+		err = taintNode(ctx, r.client, node, r.ServerNow())
 	case Untaint:
 		err = untaintNode(ctx, r.client, node)
 	case Prune:

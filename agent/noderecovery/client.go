@@ -21,16 +21,11 @@ const (
 	writeTimeout = 5 * time.Second
 )
 
-// isTransient reports whether err indicates an unreachable or overloaded API server rather than a rejected request.
-func isTransient(err error) bool {
-	return kube.IsAmbiguous(err) || apierrors.IsTooManyRequests(err)
-}
-
 // retryRead retries once after a transient error or an expired continue token, because a failed read restarts the wait
 // of every Node.
 func retryRead(ctx context.Context, read func() error) error {
 	retriable := func(err error) bool {
-		return ctx.Err() == nil && (isTransient(err) || apierrors.IsResourceExpired(err))
+		return ctx.Err() == nil && (kube.IsTransient(err) || apierrors.IsResourceExpired(err))
 	}
 	return retry.OnError(wait.Backoff{Duration: 100 * time.Millisecond, Jitter: 1, Steps: 2}, retriable, read)
 }

@@ -17,7 +17,7 @@ func (r *run) cachedEvidence(i int) Evidence {
 		Policy:           r.Policy,
 		Node:             *node,
 		IsLocalNode:      node.Name == r.Self,
-		ServerNow:        r.serverNow(),
+		ServerNow:        r.ServerNow(),
 		Counts:           r.summary.forNode(node),
 		ReportError:      r.stateError,
 		Paused:           r.paused,
@@ -77,7 +77,7 @@ func (r *run) checkCandidate(ctx context.Context, e Evidence) Evidence {
 		e.Lease = LeaseUnknown
 		e.LeaseError = err.Error()
 		r.addError(err)
-		if isTransient(err) {
+		if kube.IsTransient(err) {
 			r.resetObservations(err.Error())
 			e.Observed = 0
 		}
@@ -91,7 +91,7 @@ func (r *run) checkCandidate(ctx context.Context, e Evidence) Evidence {
 	}
 	e.Infrastructure = result.state
 	e.InfrastructureMessage = result.message
-	e.ServerNow = r.serverNow() // the requests took time
+	e.ServerNow = r.ServerNow() // the requests took time
 
 	// Listing volumes is expensive, so do it only if nothing but the prune interval blocks the deletion, and only once per run.
 	if d := Decide(e); r.volumes == nil && (d.Verdict == Prune || d.Reason == RateLimited) {

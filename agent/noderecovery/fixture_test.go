@@ -44,7 +44,7 @@ type fixture struct {
 	members    *fakeMembers
 	logs       *observer.ObservedLogs
 	now        time.Time
-	serverNow  time.Time             // reported in the Date header of every response
+	serverNow  time.Time             // the API server's time, as each Recovery sees it
 	reports    []status.TargetReport // one per list
 	user       string                // user to impersonate; empty for an administrator
 	leaseCache sync.Map              // serialized responses by URL path
@@ -229,7 +229,6 @@ func (f *fixture) newRecovery() *Recovery {
 	if f.user != "" {
 		config = f.proxy.As(f.user)
 	}
-	config.Wrap(f.freezeServerClock)
 	config.Wrap(failFast)
 	config.RateLimiter = flowcontrol.NewFakeAlwaysRateLimiter()
 	client, err := kube.NewClient(config, "unstale-test")
@@ -241,6 +240,7 @@ func (f *fixture) newRecovery() *Recovery {
 	f.logs = logs
 	r := New(f.options, client, zap.New(core))
 	r.Now = func() time.Time { return f.now }
+	r.ServerNow = func() time.Time { return f.serverNow }
 	return r
 }
 
@@ -255,17 +255,9 @@ func failFast(next http.RoundTripper) http.RoundTripper {
 	})
 }
 
-// freezeServerClock sets the Date header of each response to f.serverNow. Recovery derives the server time from that
-// header, so real time would otherwise shift its schedule and expire pruneInterval.
-func (f *fixture) freezeServerClock(next http.RoundTripper) http.RoundTripper {
-	return roundTripper(func(r *http.Request) (*http.Response, error) {
-		resp, err := next.RoundTrip(r)
-		if err == nil {
-			resp.Header.Set("Date", f.serverNow.UTC().Format(http.TimeFormat))
-		}
-		return resp, err
-	})
-}
+type roundTripper func(*http.Request) (*http.Response, error)
+
+func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
 // createNode creates a Node whose Ready condition has the given status and age. An empty status omits the condition.
 // Each label has the form key=value. Only a Ready Node gets a live agent. It returns the Node's resourceVersion.

@@ -64,7 +64,7 @@ func (c *connection) reconnect() { c.client, c.err = c.open() }
 func (c *connection) recordError(err error) error {
 	var netErr net.Error
 	var apiStatus apierrors.APIStatus
-	if isTransient(err) && (errors.As(err, &netErr) || errors.As(err, &apiStatus)) {
+	if kube.IsTransient(err) && (errors.As(err, &netErr) || errors.As(err, &apiStatus)) {
 		c.err = err
 	}
 	return err

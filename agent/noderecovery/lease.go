@@ -28,7 +28,7 @@ func (r *Recovery) pollLeases(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		if isTransient(err) { // other errors are reported by the next list, which reads the Lease again
+		if kube.IsTransient(err) { // other errors are reported by the next list, which reads the Lease again
 			r.resetObservations(err.Error())
 			return
 		}

@@ -55,7 +55,7 @@ func (r *run) reconcileNodes(ctx context.Context) status.TargetReport {
 		r.watched = nil
 		return r.report
 	}
-	if r.serverNow().IsZero() {
+	if r.ServerNow().IsZero() {
 		r.report.AddMessage(status.Unavailable,
 			"nothing is tainted or deleted, because the API server's responses have no Date header")
 	}
@@ -222,7 +222,7 @@ func (r *run) scheduleRecheck(name string, d Decision) {
 	observed := r.observations.byNode[name]
 	switch {
 	case !d.NotBefore.IsZero():
-		r.scheduleListBy(r.Now().Add(d.NotBefore.Sub(r.serverNow()))) // converted to the local clock
+		r.scheduleListBy(r.Now().Add(d.NotBefore.Sub(r.ServerNow()))) // converted to the local clock
 	case d.Reason == BelowThreshold && observed != nil:
 		// The Lease is not idle yet. If it has never been read, this time is in the past, and the Node waits for the next
 		// periodic list.

@@ -2,7 +2,6 @@ package noderecovery
 
 import (
 	"context"
-	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -65,13 +64,11 @@ type Options struct {
 // every Node's waiting period starts over with a new Recovery.
 type Recovery struct {
 	Options
-	// Now returns the current time. It may be replaced before first use.
-	Now func() time.Time
+	// Now returns the local time, and ServerNow the API server's, or zero if that is unknown. Both may be replaced before first use.
+	Now, ServerNow func() time.Time
 
-	client *kube.Client // updates clockOffset
+	client *kube.Client
 	log    *zap.Logger
-	// clockOffset is how far the local clock is ahead of the API server's, or nil if that is unknown.
-	clockOffset atomic.Pointer[time.Duration]
 
 	observations   observations
 	infrastructure *infrastructure
@@ -89,27 +86,17 @@ type Recovery struct {
 	listDeadline  time.Time      // time by which the next list is due
 }
 
-// New returns a Recovery. It sends no requests. The Recovery uses a copy of client that derives the API server's time
-// from the Date header of each response.
+// New returns a Recovery. It sends no requests.
 func New(options Options, client *kube.Client, log *zap.Logger) *Recovery {
-	r := &Recovery{
+	return &Recovery{
 		Options:        options,
 		Now:            time.Now,
+		ServerNow:      client.ServerTime,
+		client:         client,
 		log:            log.With(zap.String("target", v1alpha1.RecoveryTarget)),
 		infrastructure: newInfrastructure(client, options.Machines, options.Infrastructure),
 		stateError:     "not read yet", // blocks taints and deletions until the SweepReport has been read
 	}
-
-	config := client.Config()
-	config.Wrap(r.trackServerClock)
-	var err error
-	r.client, err = kube.NewClient(config, config.UserAgent)
-	if err != nil {
-		// Without the server's time no threshold expires, and every report is Unavailable.
-		r.log.Error("cannot track the API server's clock; no Node will be tainted or deleted", zap.Error(err))
-		r.client = client
-	}
-	return r
 }
 
 // Next returns the time at which Reconcile should be called next: when the Nodes must be listed or the watched Leases

@@ -81,7 +81,7 @@ func untaintWithRetry(ctx context.Context, c *kube.Client, n NodeView) error {
 		}
 		writeErr = untaintNode(ctx, c, &n)
 		// The API server reports a failed resourceVersion test in a JSON Patch as Invalid.
-		retriable := apierrors.IsInvalid(writeErr) || apierrors.IsConflict(writeErr) || isTransient(writeErr)
+		retriable := apierrors.IsInvalid(writeErr) || apierrors.IsConflict(writeErr) || kube.IsTransient(writeErr)
 		if writeErr != nil && !retriable {
 			return writeErr
 		}

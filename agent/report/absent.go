@@ -36,7 +36,7 @@ func (r *Reporter) findAbsentAgents(ctx context.Context, in *syncInput) map[stri
 	if len(in.LinuxTables)+len(in.WindowsTables) > 0 {
 		for name := range r.opts.Elector.NotServing() {
 			// A new pod has as long to become ready as a new owner has to take over.
-			unserved[name] = cmp.Or(r.unserved.byName[name], &unservedNode{readAfter: in.now.Add(handOverTimeout), state: v1alpha1.Pending})
+			unserved[name] = cmp.Or(r.unserved.byName[name], &unservedNode{readAfter: in.now.Local.Add(handOverTimeout), state: v1alpha1.Pending})
 		}
 	}
 	r.unserved.byName = unserved
@@ -67,7 +67,7 @@ func setAbsentAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 
 // readUnservedNodes reads the Nodes that have been due for the longest time. One that cannot be read keeps its state.
 func (r *Reporter) readUnservedNodes(ctx context.Context, in *syncInput) {
-	nodes, now := r.unserved.byName, in.now
+	nodes, now := r.unserved.byName, in.now.Local
 	var due []string
 	for name, node := range nodes {
 		// An agent that has checked its tables is about to be ready. It keeps its state until then, because it may crash again.
@@ -108,7 +108,7 @@ func stateWithoutAgent(node *corev1.Node, in *syncInput) v1alpha1.State {
 		if condition.Type != corev1.NodeReady || condition.Status != corev1.ConditionTrue {
 			continue
 		}
-		if in.now.Sub(condition.LastTransitionTime.Time).Abs() < v1alpha1.HeartbeatInterval/2 {
+		if in.age(condition.LastTransitionTime) < v1alpha1.HeartbeatInterval/2 {
 			return v1alpha1.Pending // after a reboot, the Node is Ready before its pods are
 		}
 		return v1alpha1.NotSwept

@@ -76,7 +76,7 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 			delete(s.Nodes, node)
 		}
 		if hadAgents && len(s.RunningAgents()) == 0 && !r.hasSuccessor(ctx) {
-			setReady(s, v1alpha1.NoAgents, "all agents have shut down")
+			setReady(s, v1alpha1.NoAgents, "all agents have shut down", r.opts.Client.Timestamp())
 		}
 	}
 
@@ -132,7 +132,7 @@ func (r *Reporter) confirmNewAgents(ctx context.Context, in *syncInput) sets.Set
 	r.mu.Lock()
 	newMembers := slices.DeleteFunc(r.opts.Elector.VerifiedMembers(), func(m *gossip.Member) bool {
 		_, hasKey := keys[m.Name]
-		return hasKey || r.stopped[m.Name].explains(m, in.now)
+		return hasKey || r.stopped[m.Name].explains(m, in.now.Local)
 	})
 	r.mu.Unlock()
 	return r.filterRunning(ctx, newMembers)
@@ -178,7 +178,7 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 		// Check the request again, because the member may have started to stop since it confirmed that it is running.
 		stop, requested := r.stopped[m.Name]
 		undisputed := requested && stop.incarnation == m.Incarnation && !in.running.Has(m.Name)
-		if undisputed || stop.explains(m, in.now) {
+		if undisputed || stop.explains(m, in.now.Local) {
 			continue // the member is shutting down
 		}
 		delete(r.stopped, m.Name) // the agent has restarted, or never stopped
@@ -212,8 +212,8 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 				continue // no Node has the name, not counting aliases
 			}
 		}
-		absentSince[name] = cmp.Or(r.absentSince[name], in.now)
-		if in.now.Sub(absentSince[name]) < absentTimeout {
+		absentSince[name] = cmp.Or(r.absentSince[name], in.now.Local)
+		if in.now.Local.Sub(absentSince[name]) < absentTimeout {
 			agent.Missing = true
 			agents[name] = agent
 		}

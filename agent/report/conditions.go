@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -117,7 +118,7 @@ func overallState(
 	isStarting := awaitsGossip || len(running) == 0 || !isFew(len(nodes[v1alpha1.Pending]))
 	switch {
 	case causes.State.WorseThan(v1alpha1.Partial):
-	case !s.IsFresh(in.now):
+	case !s.IsFresh(in.heartbeatNow(s)):
 		causes.AddMessage(v1alpha1.Pending, "waiting for a heartbeat")
 	case isStarting && !previous.IsReady():
 		causes.AddMessage(v1alpha1.Pending, "waiting for agents to start")
@@ -145,7 +146,7 @@ func findUninstalled(s *v1alpha1.SweepReportStatus, in *syncInput) (names []stri
 	return names
 }
 
-func setReady(s *v1alpha1.SweepReportStatus, state v1alpha1.State, message string) {
+func setReady(s *v1alpha1.SweepReportStatus, state v1alpha1.State, message string, now time.Time) {
 	value := metav1.ConditionUnknown
 	switch {
 	case state.IsReady():
@@ -154,9 +155,10 @@ func setReady(s *v1alpha1.SweepReportStatus, state v1alpha1.State, message strin
 		value = metav1.ConditionFalse
 	}
 	meta.SetStatusCondition(&s.Conditions, metav1.Condition{
-		Type:    v1alpha1.ConditionReady,
-		Status:  value,
-		Reason:  string(state),
-		Message: fmt.Sprintf("%.*s", v1alpha1.MaxMessageLength, message),
+		Type:               v1alpha1.ConditionReady,
+		Status:             value,
+		LastTransitionTime: metav1.NewTime(now),
+		Reason:             string(state),
+		Message:            fmt.Sprintf("%.*s", v1alpha1.MaxMessageLength, message),
 	})
 }

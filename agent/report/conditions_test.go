@@ -11,6 +11,7 @@ import (
 
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -92,13 +93,13 @@ func TestReady(t *testing.T) {
 			for len(s.Nodes) < 20 {
 				s.Nodes[strconv.Itoa(len(s.Nodes))] = v1alpha1.AgentStatus{Applied: true}
 			}
-			in := &syncInput{now: testTime, state: &tc.election, missingTables: sets.New("table")}
+			in := &syncInput{now: kube.Time{Local: testTime}, state: &tc.election, missingTables: sets.New("table")}
 			if tc.enforced != nil {
 				in.Enforced = map[string][]string{"name": tc.enforced}
 			}
 
 			state, message := overallState(report, in, !tc.notReporter, tc.previous, "")
-			setReady(s, state, message)
+			setReady(s, state, message, testTime)
 			framework.Equal(t, string(s.Conditions[0].Status)+" "+s.Conditions[0].Reason, tc.want)
 		})
 	}

@@ -182,27 +182,42 @@ func (r *Reporter) Health() v1alpha1.State {
 	if in.Name == "" || s.Reporter != r.opts.Node || !r.isReporter(s, in) {
 		return ""
 	}
-	state, _ := s.State(in.now)
+	state, _ := s.State(in.heartbeatNow(s))
 	return state
 }
 
 type syncInput struct {
 	Settings
-	now      time.Time
-	state    *election.State
-	isOwner  bool                            // this agent is the elected owner of the report
-	isIdle   bool                            // this agent has nothing to write, except perhaps status.deletedNodes
-	rows     map[string]v1alpha1.OwnerStatus // this agent's rows, by target
-	removed  map[string]int64                // removals that have not been written yet, by target
-	previous *v1alpha1.SweepReport           // the result of the last update; nil before the first one
-	running  sets.Set[string]                // members that have confirmed that their key may be added
-	absent   map[string]v1alpha1.State       // the result of findAbsentAgents, if this agent is the owner
+	now kube.Time // its Local time is for this agent's own timers
+	// timestamp is the current time for the report, and for comparisons with the times in it.
+	timestamp time.Time
+	state     *election.State
+	isOwner   bool                            // this agent is the elected owner of the report
+	isIdle    bool                            // this agent has nothing to write, except perhaps status.deletedNodes
+	rows      map[string]v1alpha1.OwnerStatus // this agent's rows, by target
+	removed   map[string]int64                // removals that have not been written yet, by target
+	previous  *v1alpha1.SweepReport           // the result of the last update; nil before the first one
+	running   sets.Set[string]                // members that have confirmed that their key may be added
+	absent    map[string]v1alpha1.State       // the result of findAbsentAgents, if this agent is the owner
 	// missingTables holds the kernel tables that this node lacks.
 	missingTables sets.Set[string]
 }
 
+// heartbeatNow returns the current time by the clock that is closer to the heartbeat, which is fresh if either says so.
+func (in *syncInput) heartbeatNow(s *v1alpha1.SweepReportStatus) time.Time {
+	return in.now.Nearest(s.LastHeartbeatTime.Time)
+}
+
+// timestampOf converts a local time for the report.
+func (in *syncInput) timestampOf(local time.Time) metav1.Time {
+	return metav1.NewTime(in.timestamp.Add(local.Sub(in.now.Local)))
+}
+
+// age returns how far a time in the report is from now. One from a clock that is far ahead does not count as recent.
+func (in *syncInput) age(t metav1.Time) time.Duration { return in.timestamp.Sub(t.Time).Abs() }
+
 func (r *Reporter) newInput(state *election.State, settings Settings) *syncInput {
-	in := &syncInput{Settings: settings, now: time.Now(), state: state, missingTables: sets.New[string]()}
+	in := &syncInput{Settings: settings, now: r.opts.Client.Now(), timestamp: r.opts.Client.Timestamp(), state: state, missingTables: sets.New[string]()}
 	in.isOwner = state.IsActive && state.ReportOwner() == r.opts.Node
 	for _, table := range slices.Concat(in.LinuxTables, in.WindowsTables) {
 		if result := r.opts.Result(table); result != nil && result.State == v1alpha1.NotInstalled {
@@ -220,14 +235,14 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	in := r.newInput(state, settings)
 	r.mu.Lock()
 	in.rows, in.removed, in.previous = maps.Clone(r.rows), maps.Clone(r.removed), r.latest
-	previousAge := in.now.Sub(r.updatedAt)
+	previousAge := in.now.Local.Sub(r.updatedAt)
 	if !in.isOwner {
 		r.absentSince, r.unserved = nil, unservedNodes{} // the timers start over if this agent becomes the owner again
 	}
 	r.mu.Unlock()
 
 	if !state.Minority {
-		r.lastInMajority = in.now
+		r.lastInMajority = in.now.Local
 	}
 	if in.Name == "" {
 		return false, nil
@@ -286,7 +301,7 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 		return // a standby may have a newer configuration, whose targets nobody sweeps yet
 	}
 
-	previous, previousMessage := s.State(in.now)
+	previous, previousMessage := s.State(in.heartbeatNow(s))
 	if in.previous != nil && in.previous.UID != report.UID && len(s.Targets) == 0 {
 		s.Targets = in.previous.DeepCopy().Status.Targets // the report was recreated, so keep the removal counts
 	}
@@ -301,12 +316,12 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	}
 	if isReporter {
 		// A minority does not know whom the other agents have elected, so it first gives them time to take over.
-		if !in.state.Minority || in.now.Sub(r.lastInMajority) > takeOverTimeout {
+		if !in.state.Minority || in.now.Local.Sub(r.lastInMajority) > takeOverTimeout {
 			dropFormerOwners(s, in)
 		}
 		setModes(s, in, in.kernelTables(r.opts.Cluster.Members()))
-		if heartbeatAge(s, in.now) >= v1alpha1.HeartbeatInterval || s.Reporter != r.opts.Node {
-			s.LastHeartbeatTime = metav1.NewTime(in.now)
+		if in.age(s.LastHeartbeatTime) >= v1alpha1.HeartbeatInterval || s.Reporter != r.opts.Node {
+			s.LastHeartbeatTime = metav1.NewTime(in.timestamp)
 			s.Reporter = r.opts.Node
 		}
 	}
@@ -315,7 +330,7 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	sumTotals(s)
 	if isReporter || in.state.IsActive || in.state.IsPruner {
 		state, message := overallState(report, in, isReporter, previous, previousMessage)
-		setReady(s, state, message)
+		setReady(s, state, message, in.timestamp)
 	}
 }
 
@@ -344,14 +359,8 @@ func (r *Reporter) isReporter(s *v1alpha1.SweepReportStatus, in *syncInput) bool
 	if in.isOwner || in.state.Minority && s.Reporter == r.opts.Node {
 		return true
 	}
-	hasOtherReporter := s.Reporter != r.opts.Node && heartbeatAge(s, in.now) <= takeOverTimeout
+	hasOtherReporter := s.Reporter != r.opts.Node && in.heartbeatNow(s).Sub(s.LastHeartbeatTime.Time).Abs() <= takeOverTimeout
 	return in.state.IsFallbackReporter && !hasOtherReporter
-}
-
-// heartbeatAge returns the absolute time between the last heartbeat and now. A heartbeat from a clock that is far ahead
-// therefore does not count as recent.
-func heartbeatAge(s *v1alpha1.SweepReportStatus, now time.Time) time.Duration {
-	return now.Sub(s.LastHeartbeatTime.Time).Abs()
 }
 
 // updateReport patches the changes that mutate makes to the current report. It calls mutate again after a conflict.

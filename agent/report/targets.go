@@ -37,10 +37,11 @@ func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 		target := &s.Targets[i]
 		if removed := in.removed[target.Name]; removed > 0 {
 			target.Removed += removed
-			target.LastRemovalTime = new(metav1.NewTime(in.now))
+			target.LastRemovalTime = new(metav1.NewTime(in.timestamp))
 		}
 
 		row, isOwner := in.rows[target.Name]
+		row.LastSweepTime = in.timestampOf(row.LastSweepTime.Time)
 		if isOwner && slices.ContainsFunc(target.Owners, func(current v1alpha1.OwnerStatus) bool { return isUpToDate(current, row) }) {
 			continue
 		}
@@ -114,7 +115,7 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 		target := &s.Targets[i]
 		var sum v1alpha1.Result
 		for _, row := range target.Owners {
-			if in.now.Sub(row.LastSweepTime.Time).Abs() < maxAge {
+			if in.age(row.LastSweepTime) < maxAge {
 				sum.Merge(&row.Result)
 			}
 		}
@@ -127,7 +128,7 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 		if !hadAgents {
 			target.IncompleteSince = nil
 		} else if target.IncompleteSince == nil {
-			target.IncompleteSince = new(metav1.NewTime(in.now))
+			target.IncompleteSince = new(metav1.NewTime(in.timestamp))
 		}
 		timeout := handOverTimeout
 		if len(target.Owners) > 0 {
@@ -135,7 +136,7 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 		}
 		switch {
 		case sum.State.Health() == v1alpha1.Degraded:
-		case hadAgents && in.now.Sub(target.IncompleteSince.Time).Abs() >= timeout:
+		case hadAgents && in.age(*target.IncompleteSince) >= timeout:
 			sum.AddMessage(v1alpha1.NotSwept, "no owner sweeps some or all of this target")
 		case hadAgents && target.State.Health() != v1alpha1.Unknown:
 			continue

@@ -10,6 +10,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -56,9 +57,10 @@ func TestSetRows(t *testing.T) {
 			}}
 			// The input has no row for "released", which means that the agent no longer owns that target.
 			setRows(s, "a", &syncInput{
-				now:     testTime,
-				rows:    map[string]v1alpha1.OwnerStatus{"owned": desired},
-				removed: map[string]int64{"owned": 2},
+				now:       kube.Time{Local: testTime},
+				timestamp: testTime,
+				rows:      map[string]v1alpha1.OwnerStatus{"owned": desired},
+				removed:   map[string]int64{"owned": 2},
 			})
 			framework.Equal(t, s.Targets, []v1alpha1.TargetStatus{
 				{Name: "owned", Removed: 3, LastRemovalTime: new(metav1.NewTime(testTime)), Owners: tc.want},
@@ -102,7 +104,7 @@ func TestSumTargets(t *testing.T) {
 				Owners:          tc.rows,
 				IncompleteSince: new(metav1.NewTime(testTime.Add(-tc.incompleteFor))),
 			}}}
-			sumTargets(s, &syncInput{Settings: Settings{SweepInterval: sweepInterval}, now: testTime}, !tc.afterOutage)
+			sumTargets(s, &syncInput{Settings: Settings{SweepInterval: sweepInterval}, timestamp: testTime}, !tc.afterOutage)
 			framework.Equal(t, fmt.Sprintf("%s %d", s.Targets[0].State, s.Targets[0].Stale), tc.want)
 		})
 	}
@@ -149,7 +151,7 @@ func TestModeFollowsTargets(t *testing.T) {
 					row.Mode, row.TotalResources = tc.row, 1
 					s.Targets[0].Owners = rows{row}
 				}
-				in := &syncInput{now: testTime, Settings: Settings{
+				in := &syncInput{timestamp: testTime, Settings: Settings{
 					Targets: []string{"first", "last"},
 					Modes:   map[string]status.Mode{"first": tc.configured, "last": report, "table": tc.kernel},
 					Paused:  tc.paused,

@@ -12,10 +12,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
-	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 	"k8s.io/apimachinery/pkg/types"
 
@@ -37,9 +35,6 @@ const (
 	// ClearTimeout is the time to allow for ClearSelf, 44 seconds. It leaves some for the successor of a target's owner, and
 	// the last ownerTimeout for the agent itself.
 	ClearTimeout = targetTimeout + 3*ownerTimeout
-	// maxRefusals is how many members must refuse a request for its time before the agent concludes that its own clock is
-	// wrong, and that the other members would refuse it too.
-	maxRefusals = 3
 )
 
 // Gossip RPC methods.
@@ -53,8 +48,10 @@ const reportTarget = ""
 
 // clearRequest asks a member to clear the sender's entries.
 type clearRequest struct {
-	// Time is when this attempt was sent, by the sender's clock. It keeps a recording from being replayed later.
-	Time time.Time `json:"time"`
+	// Time and ServerTime are when this attempt was sent, by the sender's clock and by the API server's. They keep a recording
+	// from being replayed later.
+	Time       time.Time `json:"time"`
+	ServerTime time.Time `json:"serverTime"`
 	// Target names a target with clearOnStop, or is reportTarget.
 	Target string `json:"target,omitempty"`
 	// The request covers the resources that Owner owns among Active. Sending the requester's view of the election
@@ -63,9 +60,9 @@ type clearRequest struct {
 	Active []string `json:"active,omitempty"`
 }
 
-// isRecent allows for a sender whose clock is ahead or behind. A request without a time is not recent.
-func (r *clearRequest) isRecent(now time.Time) bool {
-	return now.Sub(r.Time).Abs() <= gossip.RequestTimeout
+// isRecent is true if either the nodes' clocks or their views of the API server's agree. A request without a time is not recent.
+func (r *clearRequest) isRecent(now kube.Time) bool {
+	return min(now.Local.Sub(r.Time).Abs(), now.Server().Sub(r.ServerTime).Abs()) <= gossip.RequestTimeout
 }
 
 func (r *clearRequest) covers(target *status.Target, resource types.NamespacedName) bool {
@@ -86,7 +83,6 @@ type Options struct {
 	// OnRemoved receives the entries that this agent has cleared from a target.
 	OnRemoved func(*status.TargetReport)
 	Undo      status.UndoLog
-	Logger    *zap.Logger
 }
 
 // IsRunning reports whether a member responds and has not started to clear its entries.
@@ -149,26 +145,17 @@ func timeoutFor(target string) time.Duration {
 	return targetTimeout
 }
 
-// sendRequest tries each of the members in turn, until one succeeds, patience runs out, or maxRefusals have refused the
-// request for its time. It then serves the request itself, because this agent may reach the API server although no other
-// member does, or although it reaches no other member.
+// sendRequest tries each of the members in turn, until one succeeds or patience runs out. It then serves the request
+// itself, because this agent may reach the API server although no other member does, or although it reaches no other member.
 func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []string, patience time.Duration) error {
 	membersCtx, cancel := context.WithTimeout(ctx, deadline.Of(patience))
 	defer cancel()
-	refusals := 0
 	for _, member := range slices.Compact(members) { // a substitute for an empty active set is listed twice
 		err := s.callWithTimeout(membersCtx, member, req)
 		if err == nil {
 			return nil
 		}
-		if strings.Contains(err.Error(), errNotRecent.Error()) { // a response has only the text of an error
-			refusals++
-			s.warnOfClock.Do(func() {
-				s.opts.Logger.Warn("a member refused to clear this node's entries, probably because its clock or this node's is wrong; "+
-					"check the time on both nodes", zap.String("member", member), zap.Error(err))
-			})
-		}
-		if membersCtx.Err() != nil || refusals == maxRefusals {
+		if membersCtx.Err() != nil {
 			break
 		}
 	}
@@ -202,7 +189,8 @@ func (s *Service) callWithTimeout(ctx context.Context, member string, req clearR
 }
 
 func (s *Service) call(ctx context.Context, member string, req clearRequest) error {
-	req.Time = time.Now()
+	now := s.opts.Client.Now()
+	req.Time, req.ServerTime = now.Local, now.Server()
 	payload, err := json.Marshal(req)
 	if err != nil {
 		return err

@@ -37,9 +37,8 @@ var (
 
 // Service sends and serves cleanup requests. It is safe for concurrent use.
 type Service struct {
-	opts        Options
-	stopping    atomic.Bool
-	warnOfClock sync.Once
+	opts     Options
+	stopping atomic.Bool
 	// queue holds the names of the targets with pending requests, including reportTarget.
 	queue workqueue.TypedInterface[string]
 
@@ -86,7 +85,7 @@ func (s *Service) handleClear(call gossip.Request, respond func(error)) {
 	switch {
 	case err != nil:
 		respond(fmt.Errorf("decode request: %w", err))
-	case !req.isRecent(time.Now()):
+	case !req.isRecent(s.opts.Client.Now()):
 		respond(errNotRecent)
 	case !s.isCurrent(req):
 		respond(errNotMember)

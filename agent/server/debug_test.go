@@ -137,14 +137,14 @@ func newSampleTargets(now time.Time) []Target {
 
 		switch owner.Target {
 		case "nri":
-			target.SetResults("n1", newSampleSweep(now), report)
+			target.SetResults("n1", newSampleSweep(now), report, time.Now())
 		case v1alpha1.RecoveryTarget:
 			target.Kind = noderecovery.Kind
 			target.Mode = status.Report
 			target.GracePeriod = metav1.Duration{}
-			target.SetResults("n1", newSampleRecoverySweep(now), report)
+			target.SetResults("n1", newSampleRecoverySweep(now), report, time.Now())
 		default:
-			target.SetResults("n1", nil, report)
+			target.SetResults("n1", nil, report, time.Now())
 		}
 		targets = append(targets, target)
 	}
@@ -366,7 +366,7 @@ func TestTargetResults(t *testing.T) {
 				}},
 			}
 			target := Target{Owners: test.owners}
-			target.SetResults("n1", test.local, report)
+			target.SetResults("n1", test.local, report, time.Now())
 			if target.State != test.want || target.Blocked != test.wantBlocked {
 				t.Errorf("%s: got %s with %d blocked, want %s with %d", test.name, target.State, target.Blocked, test.want, test.wantBlocked)
 			}

@@ -105,7 +105,7 @@ type Target struct {
 
 // SetResults merges local, which is the last report of the agent on node or nil, with the other owners' rows in report.
 // t.Owners must already be set. The target is Pending unless current results cover all of its resources.
-func (t *Target) SetResults(node string, local *status.TargetReport, report *v1alpha1.SweepReportStatus) {
+func (t *Target) SetResults(node string, local *status.TargetReport, report *v1alpha1.SweepReportStatus, now time.Time) {
 	otherOwners := slices.DeleteFunc(slices.Clone(t.Owners), func(name string) bool { return name == node })
 	t.HasOtherOwners = len(otherOwners) > 0
 
@@ -127,7 +127,7 @@ func (t *Target) SetResults(node string, local *status.TargetReport, report *v1a
 		}
 	}
 
-	outdated := t.HasOtherOwners && !report.IsFresh(time.Now())
+	outdated := t.HasOtherOwners && !report.IsFresh(now)
 	switch {
 	case len(t.Owners) == 0:
 		t.AddMessage(v1alpha1.Pending, "no agent is eligible to own this target")

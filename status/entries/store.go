@@ -179,7 +179,7 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 
 	log := s.undo.Logger.With(zap.String("namespace", resource.Namespace), zap.String("name", resource.Name))
 	records := s.undoRecords(batch.Items, entries)
-	if err := s.undo.Write(batch.Reason, records...); err != nil {
+	if err := s.undo.Write(s.client.Timestamp(), batch.Reason, records...); err != nil {
 		return nil, fmt.Errorf("nothing was removed from %s: %w", cache.ObjectName(resource.NamespacedName), err)
 	}
 

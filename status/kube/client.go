@@ -3,6 +3,7 @@
 //   - Strict NotFound. client-go reports any HTTP 404 as NotFound, including one from a proxy or for an uninstalled CRD.
 //   - Single-attempt writes. client-go retries on Retry-After, by which time the checks behind a removal are out of date.
 //   - Raw and streaming reads. Entries are tested and restored byte for byte, and a page of objects can exceed 100 MB.
+//   - The API server's time. Processes on different nodes compare their timestamps, and any one clock can be wrong.
 package kube
 
 import (
@@ -62,6 +63,7 @@ type Client struct {
 
 	rest         *rest.RESTClient
 	config       *rest.Config
+	clock        *serverClock
 	timeout      time.Duration
 	fieldManager string // if empty, the API server derives it from the user agent
 	dryRun       bool
@@ -78,6 +80,8 @@ func NewClient(config *rest.Config, userAgent string) (*Client, error) {
 	if config.RateLimiter == nil {
 		config.RateLimiter = flowcontrol.NewTokenBucketRateLimiter(qps, burst)
 	}
+	clock := &serverClock{}
+	config.Wrap(func(next http.RoundTripper) http.RoundTripper { return clockTransport{next: next, clock: clock} })
 
 	httpClient, err := rest.HTTPClientFor(config)
 	if err != nil {
@@ -95,7 +99,7 @@ func NewClient(config *rest.Config, userAgent string) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Client{Dynamic: dynamicClient, Metadata: metadataClient, rest: restClient, config: config, timeout: timeout}, nil
+	return &Client{Dynamic: dynamicClient, Metadata: metadataClient, rest: restClient, config: config, clock: clock, timeout: timeout}, nil
 }
 
 // Config returns a copy of the client's configuration. Clients created from it share the rate limiter.
@@ -289,10 +293,15 @@ func (c *Client) Review(ctx context.Context, resource schema.GroupVersionResourc
 
 // Patch sends a patch exactly once. subresource may be empty. The API server abandons the write at the deadline of ctx.
 func (c *Client) Patch(ctx context.Context, ref Ref, subresource string, patchType types.PatchType, patch []byte) error {
-	_, err := c.do(ctx, http.MethodPatch, ref, func(req *rest.Request) {
+	_, err := c.patch(ctx, ref, subresource, patchType, patch)
+	return err
+}
+
+// patch also returns the JSON of the patched object's metadata.
+func (c *Client) patch(ctx context.Context, ref Ref, subresource string, patchType types.PatchType, patch []byte) ([]byte, error) {
+	return c.do(ctx, http.MethodPatch, ref, func(req *rest.Request) {
 		singleAttempt(ctx, req).SubResource(subresource).SetHeader("Content-Type", string(patchType)).Body(patch)
 	})
-	return err
 }
 
 // Delete deletes an object only if the object has the given UID and resourceVersion. Dependents are deleted in the

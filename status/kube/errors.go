@@ -64,6 +64,9 @@ func IsAmbiguous(err error) bool {
 	return err != nil && !rejected && !IsTooLarge(err)
 }
 
+// IsTransient reports whether err indicates an unreachable or overloaded API server rather than a rejected request.
+func IsTransient(err error) bool { return IsAmbiguous(err) || apierrors.IsTooManyRequests(err) }
+
 // IsTooLarge reports whether a write exceeded the size limit of a proxy, the API server or etcd. The API server passes on
 // the last as a 500, with the message of etcd or of its gRPC client.
 func IsTooLarge(err error) bool {

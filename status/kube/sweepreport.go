@@ -35,7 +35,7 @@ type storedReport struct {
 }
 
 // decode returns the report, and whether it had invalid times. Those are replaced, and Ready is then Unknown.
-func (s *storedReport) decode() (report *v1alpha1.SweepReport, damaged bool, err error) {
+func (s *storedReport) decode(now Time) (report *v1alpha1.SweepReport, damaged bool, err error) {
 	report = &v1alpha1.SweepReport{TypeMeta: s.TypeMeta, ObjectMeta: s.Metadata.ObjectMeta}
 	if len(s.Status) == 0 {
 		return report, false, nil
@@ -45,7 +45,7 @@ func (s *storedReport) decode() (report *v1alpha1.SweepReport, damaged bool, err
 		return nil, false, err
 	}
 	text := s.Status
-	if damaged = repairTimes(fields); damaged {
+	if damaged = repairTimes(fields, now.Later()); damaged {
 		text, _ = json.Marshal(fields) // cannot fail for decoded JSON
 	}
 	if err := json.Unmarshal(text, &report.Status); err != nil {
@@ -58,7 +58,7 @@ func (s *storedReport) decode() (report *v1alpha1.SweepReport, damaged bool, err
 			Status:             metav1.ConditionUnknown,
 			Reason:             string(v1alpha1.Pending),
 			Message:            "the SweepReport had an invalid time; waiting for the agents to update it",
-			LastTransitionTime: metav1.Now(),
+			LastTransitionTime: metav1.NewTime(now.Server()),
 		}}
 	}
 	return report, damaged, nil
@@ -66,17 +66,17 @@ func (s *storedReport) decode() (report *v1alpha1.SweepReport, damaged bool, err
 
 // repairTimes removes the times that cannot be decoded and written back, and reports whether there were any. The time
 // of a deletion starts a wait, so it becomes the current time instead.
-func repairTimes(value any) (damaged bool) {
+func repairTimes(value any, now time.Time) (damaged bool) {
 	switch value := value.(type) {
 	case []any:
 		for _, item := range value {
-			damaged = repairTimes(item) || damaged
+			damaged = repairTimes(item, now) || damaged
 		}
 	case map[string]any:
 		for key, child := range value {
 			text, isString := child.(string)
 			if !isString || (!strings.HasSuffix(key, "Time") && !strings.HasSuffix(key, "Since")) {
-				damaged = repairTimes(child) || damaged
+				damaged = repairTimes(child, now) || damaged
 				continue
 			}
 			layout := time.RFC3339
@@ -90,7 +90,7 @@ func repairTimes(value any) (damaged bool) {
 			damaged = true
 			delete(value, key)
 			if key == "deletionTime" || key == "lastDeletionTime" {
-				value[key] = time.Now().UTC().Format(layout)
+				value[key] = now.UTC().Format(layout)
 			}
 		}
 	}
@@ -118,7 +118,7 @@ func (c *Client) getReport(ctx context.Context, name string) (*v1alpha1.SweepRep
 		return nil, nil, Explain(err)
 	}
 
-	report, damaged, err := stored.decode()
+	report, damaged, err := stored.decode(c.Now())
 	switch {
 	case err != nil:
 		return nil, nil, err
@@ -144,7 +144,7 @@ func (c *Client) FindReports(ctx context.Context, name string) ([]*v1alpha1.Swee
 
 	var reports []*v1alpha1.SweepReport
 	listErr := Each(ctx, c, Ref{Resource: v1alpha1.SweepReports}, metav1.ListOptions{}, func(stored *storedReport) error {
-		report, _, err := stored.decode()
+		report, _, err := stored.decode(c.Now())
 		reports = append(reports, report)
 		return err
 	})
@@ -197,7 +197,11 @@ func (c *Client) UpdateReportStatus(
 
 		patchCtx, cancel := context.WithTimeout(ctx, deadline.Of(reportTimeout))
 		defer cancel()
-		err = c.Patch(patchCtx, Ref{Resource: v1alpha1.SweepReports, Name: name}, "status", types.MergePatchType, patch)
+		sent := time.Now()
+		response, err := c.patch(patchCtx, Ref{Resource: v1alpha1.SweepReports, Name: name}, "status", types.MergePatchType, patch)
+		if err == nil {
+			c.clock.observeWrite(response, sent, time.Now())
+		}
 		if IsAmbiguous(err) && c.hasStatus(ctx, report) {
 			return nil // only the response was lost, and a retry would increment counters twice
 		}

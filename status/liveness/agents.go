@@ -72,8 +72,8 @@ func (a *AgentSource) Refresh(ctx context.Context) error {
 
 	agents := sets.New[string]()
 	a.reports, a.fresh = reports, nil
-	now := a.tracker.clock.Now()
 	for _, report := range reports {
+		now := a.tracker.Now().Nearest(report.Status.LastHeartbeatTime.Time)
 		a.tracker.AddDeletedNodes(report.Status.DeletedNodes) // these remain true after the agents have stopped
 		isFresh := report.Status.IsFresh(now)
 		if isFresh {
@@ -83,7 +83,7 @@ func (a *AgentSource) Refresh(ctx context.Context) error {
 			err = errors.Join(err, staleErr)
 		}
 		// A heartbeat in the future shows no health, but its agents may well be running with another clock.
-		if isFresh || report.Status.LastHeartbeatTime.After(now) {
+		if isFresh || report.Status.LastHeartbeatTime.After(a.tracker.Now().Earlier()) {
 			agents = agents.Union(sets.KeySet(report.Status.Nodes))
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/internal/sleep"
+	"github.com/unstale/unstale/status/kube"
 )
 
 const (
@@ -24,9 +25,24 @@ const (
 	// maxClockSkew is how far in the future a reported deletion may be. A later one counts as observed just now:
 	// its time could prolong a hold indefinitely, and ignoring it would end the hold.
 	maxClockSkew = 10 * time.Minute
-	// timePrecision is that of the times in a SweepReport. DeletedNodes rounds up, so they can be that far in the future.
+	// timePrecision is that of the times in a SweepReport. They are rounded up, so they can be that far in the future.
 	timePrecision = time.Second
 )
+
+// setObserved dates a deletion that happened at a local time. It takes the later clock and rounds up, so that no wrong clock
+// makes another agent end a hold early.
+func (r *record) setObserved(deletionTime time.Time, now kube.Time) {
+	r.deletionTime = deletionTime
+	r.timestamp = now.Later().Add(deletionTime.Sub(now.Local) + timePrecision - 1).Truncate(timePrecision)
+}
+
+// setReported takes a deletion that another process has dated. Its age is measured by the earlier clock, for the same reason.
+func (r *record) setReported(node *v1alpha1.DeletedNode, now kube.Time) {
+	age := now.Earlier().Sub(node.DeletionTime.Time)
+	r.deletionTime, r.timestamp = now.Local.Add(-max(age, 0)), node.DeletionTime.Time
+	r.nodeCount = int(min(node.NodeCount, math.MaxInt32))
+	r.skewed = r.skewed || age < -timePrecision
+}
 
 // DeletedNodes returns the latest deletions, newest first, as many as fit in a SweepReport.
 func (t *Tracker) DeletedNodes() []v1alpha1.DeletedNode {
@@ -38,10 +54,8 @@ func (t *Tracker) DeletedNodes() []v1alpha1.DeletedNode {
 		if size > maxDeletedNodesBytes-reservedBytes && !r.controlPlane {
 			continue
 		}
-		// Rounding up keeps a hold from ending early.
-		deletionTime := r.deletionTime.Add(timePrecision - 1).Truncate(timePrecision)
 		node := v1alpha1.DeletedNode{
-			Name: r.names[0], DeletionTime: metav1.NewTime(deletionTime), NodeCount: int64(r.nodeCount), Held: r.held, ControlPlane: r.controlPlane,
+			Name: r.names[0], DeletionTime: metav1.NewTime(r.timestamp), NodeCount: int64(r.nodeCount), Held: r.held, ControlPlane: r.controlPlane,
 		}
 		if len(r.names) > 1 {
 			node.Hostname = slices.Max(r.names[1:]) // all agents must choose the same one
@@ -60,7 +74,7 @@ func (t *Tracker) DeletedNodes() []v1alpha1.DeletedNode {
 func (t *Tracker) AddDeletedNodes(nodes []v1alpha1.DeletedNode) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := t.clock.Now()
+	now := t.Now()
 	for _, node := range nodes {
 		known := t.nodes.records[node.Name]
 		if (known != nil && known.live) || node.DeletionTime.IsZero() {
@@ -72,15 +86,16 @@ func (t *Tracker) AddDeletedNodes(nodes []v1alpha1.DeletedNode) {
 		}
 		r.held = r.held || node.Held
 		r.controlPlane = r.controlPlane || node.ControlPlane
-		ahead := node.DeletionTime.Sub(now)
-		r.skewed = r.skewed || ahead > timePrecision
-		nodeCount := int(min(node.NodeCount, math.MaxInt32))
 		switch {
-		case ahead > maxClockSkew, node.DeletionTime.Time.Equal(r.deletionTime):
-			r.deletionTime, r.nodeCount = cmp.Or(r.deletionTime, now), max(r.nodeCount, nodeCount)
-		case node.DeletionTime.After(r.deletionTime):
-			r.deletionTime, r.nodeCount = node.DeletionTime.Time, nodeCount
+		case node.DeletionTime.Sub(now.Later()) > maxClockSkew:
+			r.setObserved(cmp.Or(r.deletionTime, now.Local), now)
+			r.skewed = true
+		case node.DeletionTime.After(r.timestamp):
+			r.setReported(&node, now)
+		case node.DeletionTime.Time.Before(r.timestamp):
+			continue
 		}
+		r.nodeCount = max(r.nodeCount, int(min(node.NodeCount, math.MaxInt32)))
 	}
 }
 
@@ -96,10 +111,11 @@ func (t *Tracker) Inherit(previous *Tracker, watchedSince time.Time, reported []
 	defer t.mu.Unlock()
 	t.gapStart = cmp.Or(previous.gapStart, previous.downSince) // a Tracker that has never listed has not ended its gap
 	t.reportedInGap = map[string]v1alpha1.DeletedNode{}
+	now := t.Now()
 	for _, node := range reported {
-		// An earlier record is about an earlier Node of that name.
-		isAfterWatch := node.DeletionTime.After(t.gapStart)
-		isInFuture := node.DeletionTime.Sub(t.clock.Now()) > timePrecision
+		age := now.Later().Sub(node.DeletionTime.Time)
+		isAfterWatch := age < now.Local.Sub(t.gapStart) // an earlier record is about an earlier Node of that name
+		isInFuture := age < -timePrecision
 		if isAfterWatch && !isInFuture && node.NodeCount > 0 {
 			t.reportedInGap[node.Name] = node
 		}
@@ -111,7 +127,8 @@ func (t *Tracker) Inherit(previous *Tracker, watchedSince time.Time, reported []
 		r := t.nodes.add(name, old.names[1:]...)
 		r.controlPlane = old.controlPlane
 		t.setLocked(t.nodes, r, old.live)
-		r.epoch, r.deletionTime, r.nodeCount, r.held, r.skewed = 0, old.deletionTime, old.nodeCount, old.held, old.skewed
+		r.deletionTime, r.timestamp = old.deletionTime, old.timestamp
+		r.epoch, r.nodeCount, r.held, r.skewed = 0, old.nodeCount, old.held, old.skewed
 		if previous.nodes.aheadOfWatch.Has(old) {
 			t.nodes.aheadOfWatch.Insert(r)
 		}
@@ -128,7 +145,7 @@ func (t *Tracker) deleteMissedLocked(names []string) {
 		t.setLocked(t.nodes, r, false)
 		if allReported {
 			node := t.reportedInGap[name]
-			r.deletionTime, r.nodeCount = node.DeletionTime.Time, int(min(node.NodeCount, math.MaxInt32))
+			r.setReported(&node, t.Now())
 		}
 	}
 	t.gapStart, t.reportedInGap = time.Time{}, nil // a later list ends another gap
@@ -171,12 +188,16 @@ func (t *Tracker) LastDrop(since time.Time, exceeds func(drop, left int) bool) (
 			recent = append(recent, r)
 		}
 	}
-	slices.SortFunc(recent, func(a, b *record) int { return cmp.Or(a.deletionTime.Compare(b.deletionTime), b.nodeCount-a.nodeCount) })
+	slices.SortFunc(recent, func(a, b *record) int { return cmp.Or(a.timestamp.Compare(b.timestamp), b.nodeCount-a.nodeCount) })
 	peak := 0
+	var latest time.Time // the local times can be out of order, because each was converted when it was read
 	for _, r := range recent {
 		peak = max(peak, r.nodeCount)
+		if r.deletionTime.After(latest) {
+			latest = r.deletionTime
+		}
 		if left := r.nodeCount - 1; exceeds(peak-left, left) {
-			last = r.deletionTime
+			last = latest
 		}
 	}
 	return last

@@ -3,6 +3,7 @@ package liveness
 import (
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +14,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // TestDeletedNodesAreBounded verifies that the newest deletions are reported first, and only as many as fit.
@@ -71,9 +75,46 @@ func TestAddDeletedNodesLimitsImplausibleTimes(t *testing.T) {
 	if got := tracker.DeletedNodes(); len(got) != 2 || tracker.Lookup("next-year").DeletionTime.After(time.Now()) {
 		t.Errorf("got %v, want skewed, and next-year with the current time", got)
 	}
-	if got := tracker.Lookup("skewed").DeletionTime; !got.Equal(skewed) {
-		t.Errorf("got %v for skewed, want %v", got, skewed)
+	if o := tracker.Lookup("skewed"); o.DeletionTime.After(time.Now()) || !o.Skewed || !tracker.DeletedNodes()[0].DeletionTime.Time.Equal(skewed) {
+		t.Errorf("got %+v and %v, want skewed to count as just deleted, and to be passed on unchanged", o, tracker.DeletedNodes())
 	}
+}
+
+// TestWrongClockMakesNoDeletionOlder has one Tracker date a deletion, and another read that half an hour later. Each has a
+// Date header that is off, by which its own clock could be as well.
+func TestWrongClockMakesNoDeletionOlder(t *testing.T) {
+	const off, age = 7 * time.Minute, 30 * time.Minute
+	for _, tc := range []struct{ writer, reader, wantAge time.Duration }{
+		{wantAge: age},
+		{writer: -off, wantAge: age},
+		{reader: off, wantAge: age},
+		{writer: off, wantAge: age - off},
+		{reader: -off, wantAge: age - off},
+		{reader: -10 * off, wantAge: 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			writer, reader := newTrackerWithDate(t, tc.writer), newTrackerWithDate(t, tc.reader)
+			applyList(writer, "deleted", "live")
+			applyList(writer, "live")
+			time.Sleep(age)
+			reader.AddDeletedNodes(writer.DeletedNodes())
+			writer.AddDeletedNodes(reader.DeletedNodes())
+
+			framework.Equal(t, reader.DeletedNodes(), writer.DeletedNodes())
+			framework.Equal(t, time.Since(writer.Lookup("deleted").DeletionTime), age)
+			framework.Equal(t, time.Since(reader.Lookup("deleted").DeletionTime).Round(time.Minute), tc.wantAge)
+		})
+	}
+}
+
+// newTrackerWithDate returns a Tracker whose client has seen a Date header that is offset ahead of the local clock.
+func newTrackerWithDate(t *testing.T, offset time.Duration) *Tracker {
+	client, err := kube.NewClient(apiserver.HandlerConfig(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Date", time.Now().Add(offset).UTC().Format(http.TimeFormat))
+	}), "test")
+	framework.Equal(t, err, nil)
+	_, _ = client.GetRaw(t.Context(), kube.Ref{Resource: kube.Nodes, Name: "any"})
+	return NewTracker(client, nil)
 }
 
 // TestFirstListTakesReportedDeletions has a Tracker inherit the Nodes a, b, c and d from one whose watch ended a minute ago. Its first
@@ -105,7 +146,7 @@ func TestFirstListTakesReportedDeletions(t *testing.T) {
 
 				wantA, wantB, wantPeak := time.Now(), time.Now(), 4
 				if tc.wantTaken {
-					wantA, wantB, wantPeak = reported[0].DeletionTime.Time, reported[1].DeletionTime.Time, 20
+					wantA, wantB, wantPeak = reported[0].DeletionTime.Time, time.Now().Add(-max(tc.age, 0)), 20
 				}
 				a, b := tracker.Lookup("a").DeletionTime, tracker.Lookup("b").DeletionTime
 				if drop, live := tracker.CountNodes(time.Time{}); !a.Equal(wantA) || !b.Equal(wantB) || drop+live != wantPeak {
@@ -144,20 +185,22 @@ func TestOnlyListsRevealDeletions(t *testing.T) {
 func TestGapEndsWithList(t *testing.T) {
 	for name, hasListed := range map[string]bool{"listed": true, "not listed": false} {
 		t.Run(name, func(t *testing.T) {
-			now := time.Now()
-			replaced := inheritNodes(now.Add(-time.Hour), nil, "deleted", "live")
-			if hasListed {
-				applyList(replaced, "deleted", "live")
-			}
-			replaced.downSince = now // as Run sets it
+			synctest.Test(t, func(t *testing.T) {
+				now := time.Now()
+				replaced := inheritNodes(now.Add(-time.Hour), nil, "deleted", "live")
+				if hasListed {
+					applyList(replaced, "deleted", "live")
+				}
+				replaced.downSince = now // as Run sets it
 
-			recorded := metav1.NewTime(now.Add(-time.Minute))
-			tracker := NewTracker(nil, nil)
-			tracker.Inherit(replaced, time.Time{}, []v1alpha1.DeletedNode{{Name: "deleted", DeletionTime: recorded, NodeCount: 2}})
-			applyList(tracker, "live")
-			if isTaken := tracker.Lookup("deleted").DeletionTime.Equal(recorded.Time); isTaken == hasListed {
-				t.Errorf("the record is taken: %t, want %t", isTaken, !hasListed)
-			}
+				recorded := metav1.NewTime(now.Add(-time.Minute))
+				tracker := NewTracker(nil, nil)
+				tracker.Inherit(replaced, time.Time{}, []v1alpha1.DeletedNode{{Name: "deleted", DeletionTime: recorded, NodeCount: 2}})
+				applyList(tracker, "live")
+				if isTaken := tracker.Lookup("deleted").DeletionTime.Equal(recorded.Time); isTaken == hasListed {
+					t.Errorf("the record is taken: %t, want %t", isTaken, !hasListed)
+				}
+			})
 		})
 	}
 }

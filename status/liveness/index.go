@@ -32,7 +32,9 @@ type record struct {
 	// controlPlane is true if the Node had a control plane or etcd role when it was last seen.
 	controlPlane bool
 
+	// deletionTime is by the local clock, which times the waits. timestamp is the same moment as the SweepReport has it.
 	deletionTime time.Time
+	timestamp    time.Time
 	nodeCount    int // just before the deletion; 0 if unknown
 	held         bool
 	skewed       bool
@@ -162,7 +164,7 @@ func (x *index) deletions() []*record {
 		}
 	}
 	slices.SortFunc(deleted, func(a, b *record) int {
-		return cmp.Or(b.deletionTime.Compare(a.deletionTime), strings.Compare(a.names[0], b.names[0]))
+		return cmp.Or(b.timestamp.Compare(a.timestamp), strings.Compare(a.names[0], b.names[0]))
 	})
 	return deleted
 }

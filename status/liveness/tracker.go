@@ -88,6 +88,11 @@ func NewTracker(client *kube.Client, clk clock.PassiveClock) *Tracker {
 	}
 }
 
+// Now returns the time by the Tracker's clock, and by the API server's.
+func (t *Tracker) Now() kube.Time {
+	return kube.Time{Local: t.clock.Now(), Offset: t.client.Now().Offset}
+}
+
 // Observation is the cached state of a name.
 type Observation struct {
 	// Node is the name of the existing Node that keeps the name alive. It differs from the name for an alias: a short
@@ -104,7 +109,7 @@ type Observation struct {
 	WasNode bool
 	// WasControlPlane is true if the deleted Node with this name or alias had a control plane or etcd role.
 	WasControlPlane bool
-	// DeletionTime is when the Node with this name or alias was deleted. It is zero if no such Node is known.
+	// DeletionTime is when the Node with this name or alias was deleted, by the local clock. It is zero if no such Node is known.
 	DeletionTime time.Time
 	// Held is true if a maxStale hold has started since that deletion. See SetHeld.
 	Held bool
@@ -258,6 +263,8 @@ func (t *Tracker) setLocked(x *index, r *record, live bool) {
 	if live {
 		x.live++
 	} else {
-		r.deletionTime, r.nodeCount = t.clock.Now(), x.live-x.aheadOfWatch.Len()+1
+		now := t.Now()
+		r.setObserved(now.Local, now)
+		r.nodeCount = x.live - x.aheadOfWatch.Len() + 1
 	}
 }

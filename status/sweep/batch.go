@@ -113,7 +113,7 @@ func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
 // isStillStale reports whether the cache is current, and has shown no sign of the node since the grace period started.
 func (r *run) isStillStale(it *status.Item) bool {
 	o := r.tracker.Lookup(it.Node)
-	class, _ := classify(&r.target, it, o, r.now())
+	class, _ := classify(&r.target, it, o, r.tracker.Now())
 	return class == v1alpha1.Stale && o.Epoch <= r.state.candidates[it.ID].epoch
 }
 

@@ -26,7 +26,7 @@ var (
 
 // classify returns the class of an item, and the decision to remove it or the reason to keep it. o is what the cache
 // knows about the item's node name. The first case that matches wins. The waits and the final check are left to the caller.
-func classify(target *status.Target, item *status.Item, o liveness.Observation, now time.Time) (v1alpha1.Class, verdict.Decision) {
+func classify(target *status.Target, item *status.Item, o liveness.Observation, now kube.Time) (v1alpha1.Class, verdict.Decision) {
 	keep := verdict.Keep.Because
 	named := slices.Contains(target.Nodes, item.Node) || (target.Trusted && slices.ContainsFunc(target.Nodes, item.IsTruncationOf))
 	seenExactly := o.WasNode || o.Member
@@ -65,12 +65,12 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 }
 
 // classifyDeleted continues classify for an item whose name is that of a deleted Node.
-func classifyDeleted(target *status.Target, item *status.Item, o liveness.Observation, now time.Time) (v1alpha1.Class, verdict.Decision) {
+func classifyDeleted(target *status.Target, item *status.Item, o liveness.Observation, now kube.Time) (v1alpha1.Class, verdict.Decision) {
 	keep := verdict.Keep.Because
 	switch {
 	case item.Protection.Verdict != "":
 		return v1alpha1.Blocked, item.Protection
-	case o.Member && now.Sub(o.DeletionTime) < target.GracePeriod:
+	case o.Member && now.Local.Sub(o.DeletionTime) < target.GracePeriod:
 		// It is normal for an agent to outlive its Node briefly. Beyond a grace period, it needs attention.
 		return v1alpha1.Blocked, keep(verdict.AgentRunning, "the node's agent is running")
 	case o.Member:
@@ -79,7 +79,7 @@ func classifyDeleted(target *status.Target, item *status.Item, o liveness.Observ
 				"afterward, check its pod network") // this is also a heading in why, so only the reason's help has the link
 	case target.ReportOnly:
 		return v1alpha1.Blocked, keep(verdict.ReportOnly, "the Node is gone, but the target only reports")
-	case now.Before(item.LeaseExpiry):
+	case now.Earlier().Before(item.LeaseExpiry):
 		return v1alpha1.Blocked, keep(verdict.LeaseNotExpired, "the Lease expires at "+item.LeaseExpiry.UTC().Format(time.RFC3339))
 	case target.Lock && o.WasControlPlane && len(target.Nodes) == 0: // with Nodes, a sweep drops the items of all other nodes
 		return v1alpha1.Blocked, keep(verdict.ControlPlaneLock, "the Node belonged to the control plane, so only a sweep with --node releases its lock")
@@ -89,7 +89,7 @@ func classifyDeleted(target *status.Target, item *status.Item, o liveness.Observ
 
 // ClassifyName returns the class that an untrusted target gives to an unprotected item of the named node.
 func ClassifyName(name string, o liveness.Observation) v1alpha1.Class {
-	class, _ := classify(&status.Target{}, &status.Item{Node: name}, o, time.Time{})
+	class, _ := classify(&status.Target{}, &status.Item{Node: name}, o, kube.Time{})
 	return class
 }
 

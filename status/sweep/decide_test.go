@@ -12,6 +12,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 )
 
@@ -215,7 +216,7 @@ func TestClassify(t *testing.T) {
 	}
 	for name, tc := range tests {
 		t.Run(name, func(t *testing.T) {
-			class, got := classify(&tc.target, &tc.item, tc.observation, startTime)
+			class, got := classify(&tc.target, &tc.item, tc.observation, kube.Time{Local: startTime})
 			expectEqual(t, "class", class, tc.wantClass)
 			expectEqual(t, "removal", got.Verdict == verdict.Remove, class == v1alpha1.Stale)
 			expectEqual(t, "reason", got.Reason, tc.wantReason)
@@ -280,7 +281,7 @@ func TestClassifyMatchesModel(t *testing.T) {
 			want = v1alpha1.Blocked
 		}
 
-		class, decision := classify(&in.target, &in.item, o, startTime)
+		class, decision := classify(&in.target, &in.item, o, kube.Time{Local: startTime})
 		if class != want || (decision.Verdict == verdict.Remove) != (want == v1alpha1.Stale) {
 			t.Fatalf("classify(%+v) = %s, %v, want %s", in, class, decision, want)
 		}
@@ -367,4 +368,17 @@ func TestGracePeriodAfter(t *testing.T) {
 	expectEqual(t, "no removals", gracePeriodAfter(time.Minute, 0), time.Minute)
 	expectEqual(t, "3 removals", gracePeriodAfter(time.Minute, 3), 8*time.Minute)
 	expectEqual(t, "100 removals", gracePeriodAfter(time.Minute, 100), 24*time.Hour)
+}
+
+func TestLeaseExpiresByEarlierClock(t *testing.T) {
+	target, item := status.Target{Trusted: true}, status.Item{Node: "gone", LeaseExpiry: startTime}
+	for now, want := range map[kube.Time]verdict.Reason{
+		{Local: startTime.Add(time.Minute)}:                     verdict.NodeNotFound,
+		{Local: startTime.Add(time.Minute), Offset: -time.Hour}: verdict.LeaseNotExpired,
+		{Local: startTime.Add(-time.Minute), Offset: time.Hour}: verdict.LeaseNotExpired,
+	} {
+		if _, got := classify(&target, &item, liveness.Observation{}, now); got.Reason != want {
+			t.Errorf("got %s at %+v, want %s", got.Reason, now, want)
+		}
+	}
 }

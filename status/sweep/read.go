@@ -89,7 +89,7 @@ func (r *run) read(ctx context.Context) ([]*item, error) {
 	snap, budget := &r.snapshot, r.newBudget()
 	info, err := r.source.Read(ctx, r.key, func(stored *status.Item) {
 		it := &item{Item: stored, observation: r.tracker.Lookup(stored.Node)}
-		it.class, it.decision = classify(&r.target, stored, it.observation, r.now())
+		it.class, it.decision = classify(&r.target, stored, it.observation, r.tracker.Now())
 		r.requeue(r.recheckAfter(it))
 		snap.entries += it.Size()
 		snap.countForMaxStale(it, &r.target)

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -69,7 +68,7 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 		return usageErrorf("context %s has several SweepReports; specify one of: %s", header.Context, strings.Join(names, ", "))
 	}
 
-	summary := printer.NewStatus(header, reports[0], time.Now())
+	summary := printer.NewStatus(header, reports[0], client.Now().Nearest(reports[0].Status.LastHeartbeatTime.Time))
 	summary.Wide = o.output == printer.Wide
 	if summary.Reason != v1alpha1.NoAgents {
 		summary.Recovery = advice.Announce(reports[0], func(args []string) string { return o.suggestKubectl(cmd, args) })

@@ -105,7 +105,7 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	reports, reportsErr := client.FindReports(cmd.Context(), "") // only warnings depend on them
+	reports, reportsErr := client.FindReports(cmd.Context(), "") // undo works without them
 	if !hasFile {
 		if input, err = o.readHistory(cmd.Context(), client, cfg, reports, filter); err != nil {
 			return err
@@ -183,7 +183,8 @@ func warnOfAgents(ctx context.Context, client *kube.Client, plan *undo.Plan, rep
 	}
 	enforced := sets.New[string]()
 	for _, report := range reports {
-		if state, _ := report.Status.State(time.Now()); state == v1alpha1.NoAgents {
+		now := client.Now().Nearest(report.Status.LastHeartbeatTime.Time)
+		if state, _ := report.Status.State(now); state == v1alpha1.NoAgents {
 			continue
 		}
 		for _, target := range report.Status.Targets {
@@ -248,7 +249,12 @@ func (o *undoOptions) readHistory(
 	if report == "" {
 		return nil, usageErrorf("%s has an empty report.name, so its agents keep no history", o.configFile)
 	}
-	since := time.Now().Add(-o.since)
+	// The agents date their records as they do their heartbeat. Without one, the earlier clock hides no removal.
+	var heartbeat time.Time
+	if i := slices.IndexFunc(reports, func(r *v1alpha1.SweepReport) bool { return r.Name == report }); i >= 0 {
+		heartbeat = reports[i].Status.LastHeartbeatTime.Time
+	}
+	since := client.Now().Nearest(heartbeat).Add(-o.since)
 	history, err := undo.ReadHistory(ctx, client, report, since, filter.selects)
 	if err != nil {
 		return nil, fmt.Errorf("read the history: %w", err)

@@ -293,3 +293,34 @@ func TestLargestRecordIsSaved(t *testing.T) {
 		t.Errorf("the record was not read back: %v", err)
 	}
 }
+
+// TestCommandsWithWrongClock has agents that have just reported and removed entries, either by the CLI's own clock or by that
+// of the Date header.
+func TestCommandsWithWrongClock(t *testing.T) {
+	const off = 7 * time.Minute
+	for name, tc := range map[string]struct{ date, agents time.Duration }{
+		"the CLI is behind": {date: off, agents: off},
+		"the CLI is ahead":  {date: -off, agents: -off},
+		"a proxy is behind": {date: -off},
+		"a proxy is ahead":  {date: off},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			records := f.sweepToRecords()
+			for i := range records {
+				records[i].Time = time.Now().Add(tc.agents)
+			}
+			records[0].Time = records[0].Time.Add(-10 * time.Minute)
+			f.saveHistory(func(h *undo.History) { h.Add(verdict.NodeNotFound, records...) })
+			f.setReport(f.nodes[0], -tc.agents)
+			f.setReady()
+			f.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{DateOffset: tc.date}))
+
+			runCLI(t, "status", f.namespace, "--exit-code", "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Healthy")
+			f.run("plan").expectAbsent(t, "outdated")
+			if tc.agents <= 0 { // the real API server dates the Removal itself, and is not ahead
+				f.run("undo", "--since=5m", "--dry-run").expect(t, exitOK, "2 to restore")
+			}
+		})
+	}
+}

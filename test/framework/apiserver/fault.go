@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
@@ -26,6 +27,8 @@ type Fault struct {
 	// After is called when the server's response headers arrive, before the client receives them. If it blocks until the
 	// request's context is done, the client times out although the server has processed the request.
 	After func(r *http.Request, status int)
+	// DateOffset is added to the Date header of the response, as by a proxy whose clock is wrong.
+	DateOffset time.Duration
 	// DropResponse closes the connection after the server has responded, so the client cannot know the result.
 	DropResponse bool
 	// Truncate closes the connection after TruncateAfter bytes of the response body.

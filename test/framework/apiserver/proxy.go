@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/rest"
@@ -301,8 +302,8 @@ func (p *Proxy) selectFault(fn FaultFunc, r *http.Request) *Fault {
 // faultKey is the context key of a request's Fault.
 type faultKey struct{}
 
-// applyResponseFault applies the parts of a Fault that follow the response of the server: After, DropResponse and
-// Truncate. If it returns an error, the reverse proxy closes the client's connection.
+// applyResponseFault applies the parts of a Fault that follow the response of the server. If it returns an error,
+// the reverse proxy closes the client's connection.
 func applyResponseFault(resp *http.Response) error {
 	fault := resp.Request.Context().Value(faultKey{}).(*Fault)
 	if fault.After != nil {
@@ -310,6 +311,9 @@ func applyResponseFault(resp *http.Response) error {
 		if err := resp.Request.Context().Err(); err != nil {
 			return err // the client has disconnected
 		}
+	}
+	if fault.DateOffset != 0 {
+		resp.Header.Set("Date", time.Now().Add(fault.DateOffset).UTC().Format(http.TimeFormat))
 	}
 	if fault.DropResponse {
 		return errors.New("injected fault: response dropped")

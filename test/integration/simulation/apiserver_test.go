@@ -106,6 +106,8 @@ type apiServer struct {
 	writes      map[string]int   // patches and deletions of widgets and Nodes, by client
 
 	down bool
+	// clockOffset is how far the server's clock is ahead of the agents'. dateOffset is added to its Date header, as by a proxy.
+	clockOffset, dateOffset time.Duration
 	// hasNoService hides both EndpointSlices.
 	hasNoService bool
 	// hasNoWidgetCRD makes the server act as if the resource type of widgets did not exist.
@@ -258,25 +260,29 @@ func (c *connection) RoundTrip(r *http.Request) (*http.Response, error) {
 	type reply struct {
 		result any
 		err    error
+		date   time.Time
 	}
 	replies := make(chan reply, 1)
 	c.server.after(latency, func() {
 		result, err := c.handle(r, body)
-		replies <- reply{result: result, err: err}
+		replies <- reply{result: result, err: err, date: c.server.now().Add(c.server.dateOffset)}
 	})
 	select {
 	case got := <-replies:
-		return newResponse(r, got.result, got.err)
+		return newResponse(r, got.date, got.result, got.err)
 	case <-r.Context().Done():
 		return nil, r.Context().Err()
 	}
 }
 
+// now returns the time by the server's clock.
+func (s *apiServer) now() time.Time { return time.Now().Add(s.clockOffset) }
+
 // newResponse converts the return values of connection.handle to an HTTP response. A StatusError becomes a response
 // with that error's status code. Any other error stands for a network failure, and is returned as is.
-func newResponse(r *http.Request, result any, err error) (*http.Response, error) {
+func newResponse(r *http.Request, date time.Time, result any, err error) (*http.Response, error) {
 	resp := &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, Request: r}
-	resp.Header.Set("Date", time.Now().UTC().Format(http.TimeFormat)) // node recovery reads the server's clock
+	resp.Header.Set("Date", date.UTC().Format(http.TimeFormat))
 	if statusErr, ok := errors.AsType[*apierrors.StatusError](err); ok {
 		resp.StatusCode = int(statusErr.ErrStatus.Code)
 		result = statusOf(statusErr)
@@ -440,7 +446,8 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 	case "get sweepreports":
 		return &s.report, nil
 	case "patch sweepreports":
-		return object{}, s.patchReport(body)
+		written := metav1.ObjectMeta{ManagedFields: []metav1.ManagedFieldsEntry{{Time: new(metav1.NewTime(s.now()))}}}
+		return object{"metadata": written}, s.patchReport(body)
 	}
 	s.Errorf("unexpected request %+v", req)
 	return nil, apierrors.NewBadRequest("not implemented")

@@ -238,7 +238,7 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 		Log:        zap.New(logCore),
 		Gossip: func(cfg *gossip.Config) {
 			cfg.Transport = transport
-			cfg.StartTime = time.Now().Add(-age)
+			cfg.StartTime = cfg.StartTime.Add(-age)
 		},
 	}
 	if f.setOptions != nil {
@@ -428,7 +428,7 @@ func compare[T any](subject string, got, want T) error {
 // hasState holds if the SweepReport has the given state, and a Ready condition that is True only for OK and Partial.
 func (f *fixture) hasState(want v1alpha1.State) condition {
 	return func() error {
-		state, message := f.report.Status.State(time.Now())
+		state, message := f.report.Status.State(f.now())
 		ready := meta.IsStatusConditionTrue(f.report.Status.Conditions, v1alpha1.ConditionReady)
 		return errors.Join(compare("state ("+message+")", state, want), compare("Ready", ready, want == v1alpha1.OK || want == v1alpha1.Partial))
 	}

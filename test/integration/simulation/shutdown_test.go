@@ -158,80 +158,49 @@ func TestShutdownWhenNoPeerCanHelp(t *testing.T) {
 	}
 }
 
-// skewClock makes the requests to clear that a node's agent sends look as if its clock were off, because all agents share
-// the fake clock. It applies to an agent that starts afterward, and returns the number of such requests so far.
-func (f *fixture) skewClock(node string, skew time.Duration) (requests *int) {
-	requests = new(int)
-	timestamp := regexp.MustCompile(`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d`)
+// skewClock changes some times in the requests to clear that a node's agent sends, because all agents share the fake clock.
+// fields is a regular expression for their names. It applies to an agent that starts afterward.
+func (f *fixture) skewClock(node, fields string, skew time.Duration) {
+	timestamp := regexp.MustCompile(`("(?:` + fields + `)\\":\\")([-0-9]+T[:0-9]+)`)
 	f.tap(func(from, _ string, frame []byte) []byte {
 		message, err := insecureCipher.Open(transport.KindStream, frame[4:])
 		if from != node || err != nil || !bytes.Contains(message, []byte(`"method":"clear"`)) {
 			return frame
 		}
-		*requests++
 		message = timestamp.ReplaceAllFunc(message, func(text []byte) []byte {
 			const layout = "2006-01-02T15:04:05"
-			sent, _ := time.Parse(layout, string(text))
-			return sent.Add(skew).AppendFormat(nil, layout)
+			match := timestamp.FindSubmatch(text)
+			sent, _ := time.Parse(layout, string(match[2]))
+			return sent.Add(skew).AppendFormat(bytes.Clone(match[1]), layout)
 		})
 		return encodeFrame(insecureCipher.Seal(transport.KindStream, message))
 	})
-	return requests
 }
 
-// TestShutdownWithWrongClock stops an agent whose requests all members refuse for their time. After a few refusals, it must
-// clear its entries itself, and log the likely cause once.
+// TestShutdownWithWrongClock verifies that the owners serve an agent that has one wrong clock. If both of its times are wrong,
+// it must clear its entries itself.
 func TestShutdownWithWrongClock(t *testing.T) {
-	for name, test := range map[string]struct {
-		skew                time.Duration
-		staticPeers, cutOff bool
-		warnings            int
-	}{
-		"correct":                       {},
-		"ahead":                         {skew: time.Hour, warnings: 1},
-		"behind":                        {skew: -time.Hour, warnings: 1},
-		"correct, static peers":         {staticPeers: true},
-		"ahead, static peers":           {skew: time.Hour, staticPeers: true, warnings: 1},
-		"behind, static peers":          {skew: -time.Hour, staticPeers: true, warnings: 1},
-		"ahead, cut off":                {skew: time.Hour, cutOff: true},
-		"behind, static peers, cut off": {skew: -time.Hour, staticPeers: true, cutOff: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			runScenario(t, func(f *fixture) {
-				f.targetConfig = "clearOnStop: true"
-				nodes := rankedNodes(8)
-				others, stopping := nodes[:7], nodes[7]
-				if test.staticPeers {
-					f.usePeers(nodes[:3]...)
-				}
-				requests := f.skewClock(stopping, test.skew)
-				f.start(time.Hour, others...)
-				f.start(-test.skew, stopping)
-				f.advance(time.Minute)
-				f.eventually(time.Minute, f.listsAgents())
-				if test.cutOff {
-					f.network.Partition(stopping)
-				}
+	for fields, writesItself := range map[string]bool{"time": false, "serverTime": false, "time|serverTime": true} {
+		for _, skew := range []time.Duration{time.Hour, -time.Hour} {
+			t.Run(fields+" "+skew.String(), func(t *testing.T) {
+				runScenario(t, func(f *fixture) {
+					f.targetConfig = "clearOnStop: true"
+					nodes := rankedNodes(8)
+					others, stopping := nodes[:7], nodes[7]
+					f.skewClock(stopping, fields, skew)
+					f.startCluster(len(nodes))
 
-				start := time.Now()
-				f.stopCleanly(stopping)
-				if took := time.Since(start); took > agent.StopTimeout {
-					f.Errorf("shutdown took %s, want at most %s", took, agent.StopTimeout)
-				}
-				f.expect(f.hasNoEntries(stopping), f.hasEntries(others...))
-				framework.Equal(f.T, len(f.logsMatching(`^WARN\t.*clock`)), test.warnings)
-				framework.Equal(f.T, f.writes[stopping] > 0, test.skew != 0)
-				// There is a request for the SweepReport, and one for the share of each of the five active agents.
-				if limit := 3 * (1 + 5); !test.cutOff && *requests > limit {
-					f.Errorf("the agent asked %d times, want at most %d", *requests, limit)
-				}
+					f.stopCleanly(stopping)
+					f.expect(f.hasNoEntries(stopping), f.hasEntries(others...))
+					framework.Equal(f.T, f.writes[stopping] > 0, writesItself)
+				})
 			})
-		})
+		}
 	}
 }
 
-// TestShutdownAsksPastFailingMembers verifies that only refusals for the time end the search for a member that can help, and
-// that each attempt has its own time. The first five members take over 30 seconds to fail.
+// TestShutdownAsksPastFailingMembers verifies that each attempt has its own time. The first five members take over 30 seconds
+// to fail.
 func TestShutdownAsksPastFailingMembers(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.targetConfig = "clearOnStop: true"
@@ -240,7 +209,6 @@ func TestShutdownAsksPastFailingMembers(t *testing.T) {
 		f.injectOn("list widgets", fault{delay: 6200 * time.Millisecond, err: errForbidden}, nodes[:5]...)
 		f.stopCleanly(stopping)
 		f.expect(f.hasNoEntries(stopping), f.hasNoWritesBy(without(nodes, helper)...))
-		framework.Equal(f.T, len(f.logsMatching("clock")), 0)
 	})
 }
 
