@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
-	"errors"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -18,7 +17,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/deadline"
-	"github.com/unstale/unstale/internal/sleep"
+	"github.com/unstale/unstale/status"
 )
 
 const (
@@ -27,8 +26,8 @@ const (
 	// confirmParallelism and confirmTimeout limit the requests to new members in one sync. The rest wait for the next.
 	confirmParallelism = 50
 	confirmTimeout     = 3 * time.Second
-	// clearRetryDelay is the API server's usual Retry-After. Two retries fit in a requester's timeout.
-	clearRetryDelay = time.Second
+	// successorTimeout is short, because a stopping agent is waiting.
+	successorTimeout = time.Second
 )
 
 // kernelStates has the values of AgentStatus.KernelState.
@@ -51,11 +50,11 @@ func (s stopRequest) explains(m *gossip.Member, now time.Time) bool {
 }
 
 // ClearAgents removes the keys of stopping agents from status.nodes, given their incarnations by node name. Any agent can
-// call it, regardless of the election. It retries if the API server is busy, and succeeds if the report does not exist.
+// call it, regardless of the election. It succeeds if the report does not exist.
 func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint64) error {
 	name := r.opts.Settings().Name
 	if name == "" {
-		return errors.New("no SweepReport is configured")
+		return status.Errorf(status.Invalid, "no SweepReport is configured")
 	}
 
 	// The agents remain members for a while, so keep a sync from adding their keys back.
@@ -81,12 +80,6 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 	}
 
 	err := r.updateReport(ctx, name, removeKeys)
-	for retries := 0; retries < 2 && isServerBusy(err); retries++ {
-		if sleep.For(ctx, clearRetryDelay) != nil {
-			break
-		}
-		err = r.updateReport(ctx, name, removeKeys)
-	}
 	if apierrors.IsNotFound(err) {
 		return nil
 	}
@@ -96,7 +89,7 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 // hasSuccessor reports whether some member is running. In a rolling update of a small cluster, the last agent that has a
 // key can stop before the new agents have theirs.
 func (r *Reporter) hasSuccessor(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, deadline.Of(clearRetryDelay)) // a stopping agent is waiting
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(successorTimeout))
 	defer cancel()
 	r.mu.Lock()
 	// Asking the members that have stopped would delay a mass shutdown. This agent answers at once, and so exposes requests
@@ -106,16 +99,6 @@ func (r *Reporter) hasSuccessor(ctx context.Context) bool {
 	})
 	r.mu.Unlock()
 	return len(r.filterRunning(ctx, candidates)) > 0
-}
-
-// isServerBusy reports whether err is a transient failure of the API server. Other agents would get the same error, so
-// a retry is more useful than handing the request to another agent.
-func isServerBusy(err error) bool {
-	return apierrors.IsTooManyRequests(err) ||
-		apierrors.IsServiceUnavailable(err) ||
-		apierrors.IsInternalError(err) ||
-		apierrors.IsServerTimeout(err) ||
-		apierrors.IsTimeout(err)
 }
 
 // confirmNewAgents returns the new members that confirm that they are running. A member is new if it is an agent pod

@@ -4,18 +4,22 @@
 // The agent asks the owners to do this, and they batch the requests, because 1,000 concurrent patches of one object
 // overload the API server. Any member serves any request, even while shutting down itself, so cleanup needs no
 // majority, minimum age or informer. If an owner fails, the agent falls through the ranking, and
-// finally makes the change itself.
+// finally makes the change itself. While the API server is down or busy, it starts over.
 package selfcleanup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
@@ -35,6 +39,8 @@ const (
 	// ClearTimeout is the time to allow for ClearSelf, 44 seconds. It leaves some for the successor of a target's owner, and
 	// the last ownerTimeout for the agent itself.
 	ClearTimeout = targetTimeout + 3*ownerTimeout
+	// startupDenial is how long an API server that has just come back may deny requests, until it has loaded its roles.
+	startupDenial = 3 * batchInterval
 )
 
 // Gossip RPC methods.
@@ -110,7 +116,7 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 		// No agent is eligible, so use the highest-ranked member, or this agent if there is none.
 		substitute := s.opts.Node
 		if len(others) > 0 {
-			substitute = others[0]
+			substitute, others = others[0], others[1:]
 		}
 		active = []string{substitute}
 	}
@@ -131,7 +137,7 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 			}
 			// Try the owner first, then the other active agents, then the remaining members.
 			recipients := slices.Concat(active[i:], active[:i], others)
-			group.Go(func() error { return s.sendRequest(ctx, req, recipients, ClearTimeout-ownerTimeout) })
+			group.Go(func() error { return s.sendRequest(ctx, req, recipients, ClearTimeout) })
 		}
 	}
 	return group.Wait()
@@ -145,30 +151,50 @@ func timeoutFor(target string) time.Duration {
 	return targetTimeout
 }
 
-// sendRequest tries each of the members in turn, until one succeeds or patience runs out. It then serves the request
-// itself, because this agent may reach the API server although no other member does, or although it reaches no other member.
+// sendRequest repeats a request while this agent finds the API server down or busy, until ctx is done. An agent that is denied,
+// as in an uninstallation, gives up at once.
 func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []string, patience time.Duration) error {
-	membersCtx, cancel := context.WithTimeout(ctx, deadline.Of(patience))
+	membersCtx, cancel := context.WithTimeout(ctx, deadline.Of(ClearTimeout-ownerTimeout))
 	defer cancel()
-	for _, member := range slices.Compact(members) { // a substitute for an empty active set is listed twice
-		err := s.callWithTimeout(membersCtx, member, req)
-		if err == nil {
+	var outageErr error
+	var deniedSince time.Time
+	for {
+		if s.askMembers(membersCtx, req, members, patience) {
 			return nil
 		}
-		if membersCtx.Err() != nil {
-			break
+		// This agent may reach the API server although no other member does, or although it reaches no other member.
+		err := s.call(ctx, s.opts.Node, req)
+		retry := false
+		switch {
+		case err == nil:
+			return nil
+		case ctx.Err() != nil:
+			err = cmp.Or(outageErr, err) // the cause says more than the timeout
+		case errors.Is(err, errUnavailable) || errors.Is(err, context.DeadlineExceeded):
+			retry, outageErr, deniedSince = true, err, time.Time{}
+		case apierrors.IsForbidden(err) || apierrors.IsUnauthorized(err):
+			deniedSince = cmp.Or(deniedSince, time.Now())
+			retry = outageErr != nil && time.Since(deniedSince) < startupDenial
+		}
+		if !retry || sleep.For(ctx, wait.Jitter(batchInterval/4, 1)) != nil {
+			return fmt.Errorf("clear this node's entries in %s: %w", cmp.Or(req.Target, "the SweepReport"), err)
 		}
 	}
-	err := s.call(ctx, s.opts.Node, req)
-	if err == nil {
-		return nil
-	}
+}
 
-	description := req.Target
-	if req.Target == reportTarget {
-		description = "the SweepReport"
+// askMembers tries each of the members in turn, until one succeeds or patience runs out.
+func (s *Service) askMembers(ctx context.Context, req clearRequest, members []string, patience time.Duration) (cleared bool) {
+	ctx, cancel := context.WithTimeout(ctx, deadline.Of(patience))
+	defer cancel()
+	for _, member := range members {
+		if ctx.Err() != nil {
+			break
+		}
+		if s.callWithTimeout(ctx, member, req) == nil {
+			return true
+		}
 	}
-	return fmt.Errorf("clear this node's entries in %s: %w", description, err)
+	return false
 }
 
 // callWithTimeout gives up in time to try another member.

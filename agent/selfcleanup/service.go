@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/util/workqueue"
@@ -19,6 +20,7 @@ import (
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/sweep"
 )
 
@@ -31,6 +33,7 @@ const (
 
 var (
 	errNotRecent    = errors.New("the time of the request is too far from the recipient's clock")
+	errUnavailable  = errors.New("the API server is down or busy")
 	errNotMember    = errors.New("the requester is not a member, or has restarted")
 	errNameConflict = errors.New("another agent claims this node's name, and the entries may be its own")
 )
@@ -160,6 +163,9 @@ func (s *Service) processTarget(ctx context.Context, target string) {
 	} else {
 		err = s.clearTarget(writeCtx, target, batch)
 	}
+	if apierrors.IsConflict(err) || (kube.IsTransient(err) && status.StateOf(err) == status.Unavailable) {
+		err = fmt.Errorf("%w: %w", errUnavailable, err)
+	}
 
 	for _, req := range batch {
 		// clearTarget skips senders that have left or restarted, so their requests must not succeed.
@@ -181,7 +187,7 @@ func (s *Service) clearTarget(ctx context.Context, name string, batch []*pending
 	targets := s.opts.Targets()
 	i := slices.IndexFunc(targets, func(t status.Target) bool { return t.Name == name })
 	if i < 0 {
-		return errors.New("the recipient does not enforce clearOnStop for this target")
+		return status.Errorf(status.Invalid, "the recipient does not enforce clearOnStop for this target")
 	}
 	target := targets[i]
 

@@ -61,10 +61,18 @@ func ClearNodes(
 
 	store := newStore(client, target, opts.Undo, clock.RealClock{})
 	report := target.NewReport()
+	var failure error // the first error that has caused the report's state
+	recordError := func(err error) {
+		before := report.State
+		addError(&report, &target, err)
+		if report.State != before && report.State.Failed() {
+			failure = kube.Explain(err, status.Rules(&target)...)
+		}
+	}
 	keys, err := store.Keys(ctx)
-	addError(&report, &target, err)
+	recordError(err)
 
-	var mu sync.Mutex // guards report
+	var mu sync.Mutex // guards report and failure
 	workqueue.ParallelizeUntil(ctx, clearParallelism, len(keys), func(i int) {
 		mayClear := func(node string) bool { return opts.Filter(keys[i], node) }
 		if !slices.ContainsFunc(nodes, mayClear) {
@@ -84,15 +92,12 @@ func ClearNodes(
 
 		mu.Lock()
 		defer mu.Unlock()
-		addError(&report, &target, err)
+		recordError(err)
 		report.Resources = append(report.Resources, clearer.cleared.resourceReports()...)
 	})
 
-	addError(&report, &target, ctx.Err())
-	if report.State.Failed() {
-		return report, errors.New(report.Message)
-	}
-	return report, nil
+	recordError(ctx.Err())
+	return report, failure
 }
 
 // keyClearer is the state of ClearNodes for one key.

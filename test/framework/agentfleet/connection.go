@@ -2,15 +2,16 @@ package agentfleet
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"sync"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/client-go/rest"
 )
 
-var errDisconnected = errors.New("the agent was disconnected")
+// errDisconnected is a denial, because a stopping agent would wait for the end of an outage.
+var errDisconnected = apierrors.NewUnauthorized("the agent was disconnected")
 
 // apiConnection gives one agent its own HTTP transport to the API server, so that it can be disconnected on its own.
 type apiConnection struct {

@@ -3,6 +3,7 @@ package simulation
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"regexp"
 	"slices"
@@ -450,6 +451,61 @@ func TestShutdownWithoutAPIServer(t *testing.T) {
 		}
 		f.inject = nil
 	})
+}
+
+// TestShutdownDuringOutage stops one or all agents while the API server fails. It then denies requests for a moment, as a server
+// does that has just started.
+func TestShutdownDuringOutage(t *testing.T) {
+	for name, outage := range map[string]fault{
+		"refused":     {err: errRefused},
+		"unavailable": {err: apierrors.NewServiceUnavailable("injected")},
+		"throttled":   {err: apierrors.NewTooManyRequests("injected", 1)},
+		"hanging":     {delay: time.Minute},
+	} {
+		for _, size := range []struct{ running, stopping int }{{1, 1}, {8, 1}, {8, 8}} {
+			t.Run(fmt.Sprint(name, size), func(t *testing.T) {
+				runScenario(t, func(f *fixture) {
+					f.targetConfig = "clearOnStop: true"
+					nodes := f.startCluster(size.running)
+					start := time.Now()
+					f.inject = func(request) fault {
+						switch elapsed := time.Since(start); {
+						case elapsed < 25*time.Second:
+							return outage
+						case elapsed < 28*time.Second:
+							return fault{err: errForbidden}
+						}
+						return fault{}
+					}
+					f.stopCleanly(nodes[:size.stopping]...)
+					f.expect(f.hasNoEntries(nodes[:size.stopping]...), f.hasEntries(nodes[size.stopping:]...))
+				})
+			})
+		}
+	}
+}
+
+// TestDeniedAgentStopsAtOnce revokes the agents' permissions or their token, as an uninstallation does.
+func TestDeniedAgentStopsAtOnce(t *testing.T) {
+	for _, denial := range []error{errForbidden, apierrors.NewUnauthorized("injected")} {
+		for outage, limit := range map[time.Duration]time.Duration{0: 5 * time.Second, 5 * time.Second: 20 * time.Second} {
+			runScenario(t, func(f *fixture) {
+				f.targetConfig = "clearOnStop: true"
+				nodes := f.startCluster(1)
+				start := time.Now()
+				f.inject = func(request) fault {
+					if time.Since(start) < outage {
+						return fault{err: errRefused}
+					}
+					return fault{err: denial}
+				}
+				expectEntriesLeft(f, f.stop(nodes...))
+				if took := time.Since(start); took > limit {
+					f.Errorf("shutdown took %s after an outage of %s, want at most %s", took, outage, limit)
+				}
+			})
+		}
+	}
 }
 
 // TestShutdownBeforeStartup stops an agent that has not reached the API server yet. It must clear nothing.
