@@ -114,16 +114,14 @@ func (a *Agent) shutdown(stages *shutdownStages) error {
 	// An agent that never started must clear nothing. The entries may belong to another agent on the same node.
 	var clearErr error
 	if cfg := a.config.Load(); cfg.isApplied() {
-		end := time.Now().Add(selfcleanup.ClearTimeout + 3*stepTimeout) // the last step gets what the others leave unused
-		if tracker != nil {
-			_ = a.runStep("publish deleted Nodes", stepTimeout, func(ctx context.Context) error {
-				return a.reporter.PublishDeletedNodes(ctx, tracker)
-			})
-		}
+		end := time.Now().Add(selfcleanup.ClearTimeout + 3*stepTimeout) // the last steps get what the others leave unused
+		flush := func(ctx context.Context) error { return a.reporter.Flush(ctx, tracker) }
+		_ = a.runStep("publish deleted Nodes", stepTimeout, flush) // before a successor takes over
 		clearErr = a.runStep("clear own entries", selfcleanup.ClearTimeout, func(ctx context.Context) error {
 			return a.cleanup.ClearSelf(ctx, cfg.Report.Name != "")
 		})
-		_ = a.runStep("serve other agents", time.Until(end), a.cleanup.WaitUntilQuiet)
+		_ = a.runStep("serve other agents", time.Until(end)-stepTimeout, a.cleanup.WaitUntilQuiet)
+		_ = a.runStep("publish removals", time.Until(end), flush)
 	}
 
 	_ = a.runStep("stop reporting", stepTimeout, stages.reporting.stop)

@@ -74,7 +74,7 @@ type Options struct {
 type Reporter struct {
 	opts Options
 	wake chan struct{}
-	// writing serializes updates, so that a cleared key is not added back by a concurrent sync.
+	// writing serializes updates, so that a concurrent sync neither adds a cleared key back nor counts a removal twice.
 	writing        *semaphore.Weighted
 	lastInMajority time.Time     // used only by Run
 	unserved       unservedNodes // used only by Run
@@ -193,9 +193,8 @@ type syncInput struct {
 	timestamp time.Time
 	state     *election.State
 	isOwner   bool                            // this agent is the elected owner of the report
-	isIdle    bool                            // this agent has nothing to write, except perhaps status.deletedNodes
+	isIdle    bool                            // this agent has nothing to write, except perhaps deleted Nodes and removals
 	rows      map[string]v1alpha1.OwnerStatus // this agent's rows, by target
-	removed   map[string]int64                // removals that have not been written yet, by target
 	previous  *v1alpha1.SweepReport           // the result of the last update; nil before the first one
 	running   sets.Set[string]                // members that have confirmed that their key may be added
 	absent    map[string]v1alpha1.State       // the result of findAbsentAgents, if this agent is the owner
@@ -234,7 +233,8 @@ func (r *Reporter) newInput(state *election.State, settings Settings) *syncInput
 func (r *Reporter) sync(ctx context.Context, state *election.State, settings Settings) (updated bool, err error) {
 	in := r.newInput(state, settings)
 	r.mu.Lock()
-	in.rows, in.removed, in.previous = maps.Clone(r.rows), maps.Clone(r.removed), r.latest
+	in.rows, in.previous = maps.Clone(r.rows), r.latest
+	hasRemovals := len(r.removed) > 0
 	previousAge := in.now.Local.Sub(r.updatedAt)
 	if !in.isOwner {
 		r.absentSince, r.unserved = nil, unservedNodes{} // the timers start over if this agent becomes the owner again
@@ -249,8 +249,8 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	}
 	isElected := state.IsActive || state.IsPruner
 	mayReport := r.isReporter(statusOf(in.previous), in) || state.IsFallbackReporter
-	in.isIdle = !isElected && !mayReport && len(in.removed) == 0
-	if in.isIdle && !state.WatchesNodes {
+	in.isIdle = !isElected && !mayReport
+	if in.isIdle && !state.WatchesNodes && !hasRemovals {
 		return false, nil
 	}
 
@@ -262,7 +262,7 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 		in.absent = r.findAbsentAgents(ctx, in)
 	}
 	// Try the changes on a copy of a recent report, and send no request if they make no difference.
-	if in.previous != nil && in.previous.Name == in.Name && previousAge < maxAge {
+	if in.previous != nil && in.previous.Name == in.Name && previousAge < maxAge && !hasRemovals {
 		desired := in.previous.DeepCopy()
 		r.applyStatus(desired, in)
 		if equality.Semantic.DeepEqual(desired.Status, in.previous.Status) {
@@ -276,19 +276,7 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 		in.isOwner = in.isOwner && in.state.IsActive
 		r.applyStatus(report, in)
 	})
-	if err != nil {
-		return false, err
-	}
-
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for target, count := range in.removed {
-		r.removed[target] -= count // removals that were added during the update remain pending
-		if r.removed[target] == 0 {
-			delete(r.removed, target)
-		}
-	}
-	return true, nil
+	return err == nil, err
 }
 
 // applyStatus sets the parts of the status that this agent's roles make it responsible for.
@@ -339,18 +327,23 @@ func mergeDeletedNodes(s *v1alpha1.SweepReportStatus, tracker *liveness.Tracker)
 	s.DeletedNodes = tracker.DeletedNodes()
 }
 
-// PublishDeletedNodes adds the tracker's deleted Nodes to the report at once. It is for a stopping agent, which may be the
-// only one that has seen the latest. It sends no request if the report had them all at the last update.
-func (r *Reporter) PublishDeletedNodes(ctx context.Context, tracker *liveness.Tracker) error {
+// Flush adds the pending removals, and the deleted Nodes of tracker unless that is nil, to the report at once. It is for a stopping
+// agent, which may be the only one that knows them. It sends no request if the report had them all at the last update.
+func (r *Reporter) Flush(ctx context.Context, tracker *liveness.Tracker) error {
 	r.mu.Lock()
-	published := statusOf(r.latest).DeletedNodes
+	published, hasRemovals := statusOf(r.latest).DeletedNodes, len(r.removed) > 0
 	r.mu.Unlock()
 
 	name := r.opts.Settings().Name
-	if name == "" || equality.Semantic.DeepEqual(tracker.DeletedNodes(), published) {
+	hasDeletions := tracker != nil && !equality.Semantic.DeepEqual(tracker.DeletedNodes(), published)
+	if name == "" || (!hasRemovals && !hasDeletions) {
 		return nil
 	}
-	return r.updateReport(ctx, name, func(report *v1alpha1.SweepReport) { mergeDeletedNodes(&report.Status, tracker) })
+	return r.updateReport(ctx, name, func(report *v1alpha1.SweepReport) {
+		if tracker != nil {
+			mergeDeletedNodes(&report.Status, tracker)
+		}
+	})
 }
 
 // isReporter reports whether this agent sends the report's heartbeat. The owner of the report always does. While there is
@@ -363,20 +356,33 @@ func (r *Reporter) isReporter(s *v1alpha1.SweepReportStatus, in *syncInput) bool
 	return in.state.IsFallbackReporter && !hasOtherReporter
 }
 
-// updateReport patches the changes that mutate makes to the current report. It calls mutate again after a conflict.
+// updateReport patches the changes that mutate makes to the current report, and adds the pending removals to it. It calls mutate
+// again after a conflict.
 func (r *Reporter) updateReport(ctx context.Context, name string, mutate func(*v1alpha1.SweepReport)) error {
 	if err := r.writing.Acquire(ctx, 1); err != nil {
 		return err
 	}
 	defer r.writing.Release(1)
 
-	report, err := r.opts.Client.UpdateReportStatus(ctx, name, mutate)
+	r.mu.Lock()
+	removed := maps.Clone(r.removed)
+	r.mu.Unlock()
+	report, err := r.opts.Client.UpdateReportStatus(ctx, name, func(report *v1alpha1.SweepReport) {
+		mutate(report)
+		addRemovals(&report.Status, removed, r.opts.Client.Timestamp())
+	})
 	if err != nil {
 		return err
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	for target, count := range removed {
+		r.removed[target] -= count // removals that were added during the update remain pending
+		if r.removed[target] == 0 {
+			delete(r.removed, target)
+		}
+	}
 	now := time.Now()
 	r.latest = report
 	r.updatedAt = now

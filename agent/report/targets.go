@@ -8,7 +8,6 @@ import (
 
 	"k8s.io/apimachinery/pkg/api/equality"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/gossip"
@@ -22,24 +21,32 @@ const (
 	handOverTimeout = 2 * time.Minute
 )
 
-// setRows writes the rows and the new removals of the agent on node to status.targets.
-func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
-	// A target that is no longer configured can still have removals to report.
-	targetNames := sets.KeySet(in.removed).Insert(in.Targets...)
-	for name := range targetNames {
+// addTargets adds the named targets to status.targets, unless they are there.
+func addTargets(s *v1alpha1.SweepReportStatus, names ...string) {
+	for _, name := range names {
 		if s.Target(name) == nil {
 			s.Targets = append(s.Targets, v1alpha1.TargetStatus{Name: name})
 		}
 	}
 	slices.SortFunc(s.Targets, func(a, b v1alpha1.TargetStatus) int { return strings.Compare(a.Name, b.Name) })
+}
 
+// addRemovals takes the numbers of new removals by target, which need not be configured any longer.
+func addRemovals(s *v1alpha1.SweepReportStatus, removed map[string]int64, now time.Time) {
+	for name, count := range removed {
+		addTargets(s, name)
+		target := s.Target(name)
+		target.Removed += count
+		target.LastRemovalTime = new(metav1.NewTime(now))
+		s.Removed += count
+	}
+}
+
+// setRows writes the rows of the agent on node to status.targets.
+func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
+	addTargets(s, in.Targets...)
 	for i := range s.Targets {
 		target := &s.Targets[i]
-		if removed := in.removed[target.Name]; removed > 0 {
-			target.Removed += removed
-			target.LastRemovalTime = new(metav1.NewTime(in.timestamp))
-		}
-
 		row, isOwner := in.rows[target.Name]
 		row.LastSweepTime = in.timestampOf(row.LastSweepTime.Time)
 		if isOwner && slices.ContainsFunc(target.Owners, func(current v1alpha1.OwnerStatus) bool { return isUpToDate(current, row) }) {

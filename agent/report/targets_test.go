@@ -34,8 +34,8 @@ func testRow(node string, state status.State, age time.Duration) v1alpha1.OwnerS
 	}
 }
 
-// TestSetRows verifies when agent "a" rewrites its row in the target "owned". In every case, the agent must also add
-// its removals to that target's count, and delete its row from the target "released".
+// TestSetRows verifies when agent "a" rewrites its row in the target "owned". In every case, the agent must also
+// delete its row from the target "released".
 func TestSetRows(t *testing.T) {
 	desired := testRow("a", status.OK, 0)
 	recent := testRow("a", status.OK, time.Minute)
@@ -52,7 +52,7 @@ func TestSetRows(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := &v1alpha1.SweepReportStatus{Targets: []v1alpha1.TargetStatus{
-				{Name: "owned", Removed: 1, Owners: tc.before},
+				{Name: "owned", Owners: tc.before},
 				{Name: "released", Owners: rows{desired, otherAgent}},
 			}}
 			// The input has no row for "released", which means that the agent no longer owns that target.
@@ -60,10 +60,9 @@ func TestSetRows(t *testing.T) {
 				now:       kube.Time{Local: testTime},
 				timestamp: testTime,
 				rows:      map[string]v1alpha1.OwnerStatus{"owned": desired},
-				removed:   map[string]int64{"owned": 2},
 			})
 			framework.Equal(t, s.Targets, []v1alpha1.TargetStatus{
-				{Name: "owned", Removed: 3, LastRemovalTime: new(metav1.NewTime(testTime)), Owners: tc.want},
+				{Name: "owned", Owners: tc.want},
 				{Name: "released", Owners: rows{otherAgent}},
 			})
 		})

@@ -508,6 +508,27 @@ func TestDeniedAgentStopsAtOnce(t *testing.T) {
 	}
 }
 
+// TestShutdownPublishesRemovals stops the only agent right after a sweep has removed entries, and lets it clear its own.
+func TestShutdownPublishesRemovals(t *testing.T) {
+	for _, outage := range []time.Duration{0, 10 * time.Second} {
+		runScenario(t, func(f *fixture) {
+			f.targetConfig = "clearOnStop: true"
+			nodes := f.startCluster(1)
+			f.injectOn("patch sweepreports", fault{err: errRefused})
+			f.addStaleEntries("deleted")
+			f.eventually(2*gracePeriod, f.hasNoEntries("deleted"))
+
+			f.injectOn("list widgets", fault{delay: 3 * time.Second}) // its own entries go after its key
+			if outage > 0 {
+				f.down = true
+				f.after(outage, func() { f.down = false })
+			}
+			f.stopCleanly(nodes...)
+			f.expect(f.hasRemoved(2 * len(f.widgets)))
+		})
+	}
+}
+
 // TestShutdownBeforeStartup stops an agent that has not reached the API server yet. It must clear nothing.
 func TestShutdownBeforeStartup(t *testing.T) {
 	runScenario(t, func(f *fixture) {

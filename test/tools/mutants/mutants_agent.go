@@ -134,7 +134,9 @@ var agentMutants = []mutant{
 	{"a standby publishes only deleted Nodes", simulation, "TestStandbyPublishesOnlyDeletions",
 		"agent/report/reporter.go", "if in.isIdle {", "if false {"},
 	{"a stopping agent publishes deleted Nodes", simulation, "TestStoppingAgentPublishesDeletions",
-		"agent/shutdown.go", "if tracker != nil {", "if false {"},
+		"agent/shutdown.go", "tracker := a.tracker()", "tracker := a.tracker(); tracker = nil"},
+	{"a stopping agent publishes its removals", simulation, "TestShutdownPublishesRemovals",
+		"agent/shutdown.go", `_ = a.runStep("publish removals", time.Until(end), flush)`, ""},
 
 	// The SweepReport and shutdown cleanup.
 	{"Ready waits for the agents that follow the first", simulation, "TestBlockedGossipPortIsNeverHealthy/two,_one_late",
