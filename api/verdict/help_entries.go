@@ -16,8 +16,8 @@ var entryHelp = HelpSection{
 	Items: []Help{
 		{
 			Name: "NoNodeName", Verdict: "Keep",
-			Meaning: "The entry or object contains no node name.",
-			Advice:  "If it should, check the target's `nodeField`, `pattern`, `keys` or `nodeName`.",
+			Meaning: "The status entry or object contains no node name.",
+			Advice:  "If it should, check the target's `nodeField`, `pattern` or `nodeName`.",
 		},
 		{
 			Name: "NodeExists", Verdict: "Keep",

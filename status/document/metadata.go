@@ -55,9 +55,10 @@ var wellKnownNames = []string{
 }
 
 // IsFinalizers reports whether the path is metadata.finalizers.
-func (p *EntryPath) IsFinalizers() bool { return p.inMetadata() && p.Path.String() == FinalizersPath }
+func (p *EntryPath) IsFinalizers() bool { return p.InMetadata() && p.Path.String() == FinalizersPath }
 
-func (p *EntryPath) inMetadata() bool { return len(p.Path) > 0 && p.Path[0] == "metadata" }
+// InMetadata reports whether the path holds labels, annotations or finalizers, which other writers share.
+func (p *EntryPath) InMetadata() bool { return len(p.Path) > 0 && p.Path[0] == "metadata" }
 
 // Validate checks that the path is under status, or that it selects the entries of only one writer in the metadata,
 // which many controllers share. The errors refer to children of fldPath, which may be nil.

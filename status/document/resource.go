@@ -198,7 +198,7 @@ func (p *EntryPath) NodeName(key *string, entry json.RawMessage) string {
 		return ""
 	}
 	text := p.nodeText(key, entry)
-	isFinalizerOrKey := p.inMetadata() && p.NodeField == nil
+	isFinalizerOrKey := p.InMetadata() && p.NodeField == nil
 	if isFinalizerOrKey && reservedName.MatchString(text) {
 		return ""
 	}
@@ -217,7 +217,7 @@ func (p *EntryPath) nodeText(key *string, entry json.RawMessage) string {
 // limit of the API server.
 func (p *EntryPath) mayBeTruncated(key *string, entry json.RawMessage) bool {
 	switch {
-	case !p.inMetadata():
+	case !p.InMetadata():
 		return false
 	case p.NodeField == nil: // the name is in a finalizer or a key
 		return IsNearQualifiedNameLimit(p.nodeText(key, entry))

@@ -145,14 +145,19 @@ func (s *Store) Read(ctx context.Context, key types.NamespacedName, visit func(*
 		}
 		for ; len(rest) > 0 && rest[0].Node == item.Node; rest = rest[1:] {
 			entry := &rest[0]
+			usage[entry.PathIndex].Observe(entry.Node)
+			if entry.Node == "" && s.target.Paths[entry.PathIndex].InMetadata() {
+				continue // an ordinary label, annotation or finalizer
+			}
 			item.Truncated = item.Truncated || entry.Truncated
 			item.Paths = append(item.Paths, pathNames[entry.PathIndex])
-			usage[entry.PathIndex].Observe(entry.Node)
 			// The list index is not hashed, because it changes when other entries are added or removed.
 			fmt.Fprintf(hasher, "%s %d %q %d %s", resource.UID, entry.PathIndex, entry.Key, len(entry.Raw), entry.Raw)
 		}
-		hasher.Sum(item.Hash[:0])
-		visit(item)
+		if len(item.Paths) > 0 {
+			hasher.Sum(item.Hash[:0])
+			visit(item)
+		}
 	}
 	return status.ReadInfo{Object: object, PathUsage: usage}, nil
 }

@@ -14,9 +14,11 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/undo"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -395,6 +397,7 @@ func TestAnnotationKeysAreSelected(t *testing.T) {
 
 	path.Keys = []string{"example.com/holder", "example.com/standby"}
 	f.setPaths(path)
+	framework.Equal(t, f.sweep().Report.Counts, v1alpha1.Counts{Live: 1, Stale: 1}) // the third annotation is no entry
 	f.sweepUntilIdle()
 	want := map[string]string{"example.com/standby": "live-0", "pv.kubernetes.io/bind-completed": "yes"}
 	if got := f.defaultWidget().GetAnnotations(); !maps.Equal(got, want) {
