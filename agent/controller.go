@@ -107,6 +107,7 @@ func (a *Agent) tracker() *liveness.Tracker {
 
 func (a *Agent) recordResult(previous, current *status.TargetReport, elapsed time.Duration) {
 	a.recorder.RecordReconcile(previous, current, elapsed)
+	a.reporter.RecordProgress()
 	a.reporter.AddRemoved(current.Target, current.Removed())
 	if current.State.Failed() {
 		a.elector.Recheck() // another agent may have to take over

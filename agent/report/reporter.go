@@ -79,16 +79,17 @@ type Reporter struct {
 	lastInMajority time.Time     // used only by Run
 	unserved       unservedNodes // used only by Run
 
-	mu          sync.Mutex
-	rows        map[string]v1alpha1.OwnerStatus // by target
-	removed     map[string]int64                // removals that have not been written yet, by target
-	stopped     map[string]stopRequest          // members whose keys this agent has cleared
-	absentSince map[string]time.Time            // nodes that have a key but no member
-	err         error                           // result of the last sync
-	latest      *v1alpha1.SweepReport           // result of the last update; never modified
-	updatedAt   time.Time
-	cached      *v1alpha1.SweepReport // result of the last update or Get; never modified
-	cachedAt    time.Time
+	mu           sync.Mutex
+	results      map[string]v1alpha1.Result // by target
+	lastProgress time.Time                  // when this agent last finished a resource
+	removed      map[string]int64           // removals that have not been written yet, by target
+	stopped      map[string]stopRequest     // members whose keys this agent has cleared
+	absentSince  map[string]time.Time       // nodes that have a key but no member
+	err          error                      // result of the last sync
+	latest       *v1alpha1.SweepReport      // result of the last update; never modified
+	updatedAt    time.Time
+	cached       *v1alpha1.SweepReport // result of the last update or Get; never modified
+	cachedAt     time.Time
 }
 
 // New returns a Reporter. Call Run to start it.
@@ -97,7 +98,7 @@ func New(opts Options) *Reporter {
 		opts:    opts,
 		wake:    make(chan struct{}, 1),
 		writing: semaphore.NewWeighted(1),
-		rows:    map[string]v1alpha1.OwnerStatus{},
+		results: map[string]v1alpha1.Result{},
 		removed: map[string]int64{},
 		stopped: map[string]stopRequest{},
 	}
@@ -108,11 +109,18 @@ func (r *Reporter) SetStatus(target string, s *status.TargetReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if s == nil {
-		delete(r.rows, target)
+		delete(r.results, target)
 	} else {
-		r.rows[target] = v1alpha1.OwnerStatus{Name: r.opts.Node, Result: s.Result}
+		r.results[target], r.lastProgress = s.Result, time.Now()
 	}
 	sleep.Wake(r.wake)
+}
+
+// RecordProgress notes that this agent has finished a resource, although the status of its target may still be incomplete.
+func (r *Reporter) RecordProgress() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.lastProgress = time.Now()
 }
 
 // AddRemoved adds to the number of entries removed from a target. It never blocks.
@@ -233,7 +241,11 @@ func (r *Reporter) newInput(state *election.State, settings Settings) *syncInput
 func (r *Reporter) sync(ctx context.Context, state *election.State, settings Settings) (updated bool, err error) {
 	in := r.newInput(state, settings)
 	r.mu.Lock()
-	in.rows, in.previous = maps.Clone(r.rows), r.latest
+	in.rows, in.previous = map[string]v1alpha1.OwnerStatus{}, r.latest
+	for target, result := range r.results {
+		result.LastSweepTime = in.timestampOf(result.LastSweepTime.Time)
+		in.rows[target] = v1alpha1.OwnerStatus{Name: r.opts.Node, LastProgressTime: in.timestampOf(r.lastProgress), Result: result}
+	}
 	hasRemovals := len(r.removed) > 0
 	previousAge := in.now.Local.Sub(r.updatedAt)
 	if !in.isOwner {

@@ -42,30 +42,52 @@ func addRemovals(s *v1alpha1.SweepReportStatus, removed map[string]int64, now ti
 	}
 }
 
-// setRows writes the rows of the agent on node to status.targets.
+// setRows writes the rows of the agent on node to status.targets. It writes all of them or none, so that they do not become due
+// at different times.
 func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 	addTargets(s, in.Targets...)
+	isOwn := func(row v1alpha1.OwnerStatus) bool { return row.Name == node }
+	needsWrite := func(target v1alpha1.TargetStatus) bool {
+		row, isOwner := in.rows[target.Name]
+		i := slices.IndexFunc(target.Owners, isOwn)
+		if isOwner && i >= 0 {
+			return !isUpToDate(target.Owners[i], row)
+		}
+		return isOwner || i >= 0
+	}
+	if !slices.ContainsFunc(s.Targets, needsWrite) {
+		return
+	}
+
 	for i := range s.Targets {
 		target := &s.Targets[i]
-		row, isOwner := in.rows[target.Name]
-		row.LastSweepTime = in.timestampOf(row.LastSweepTime.Time)
-		if isOwner && slices.ContainsFunc(target.Owners, func(current v1alpha1.OwnerStatus) bool { return isUpToDate(current, row) }) {
-			continue
-		}
-		target.Owners = slices.DeleteFunc(target.Owners, func(o v1alpha1.OwnerStatus) bool { return o.Name == node })
-		if isOwner {
+		target.Owners = slices.DeleteFunc(target.Owners, isOwn)
+		if row, isOwner := in.rows[target.Name]; isOwner {
 			target.Owners = append(target.Owners, row)
 			slices.SortFunc(target.Owners, func(a, b v1alpha1.OwnerStatus) int { return strings.Compare(a.Name, b.Name) })
 		}
 	}
 }
 
-// isUpToDate reports whether a row needs no write. It ignores small differences in lastSweepTime, so that an idle cluster
-// causes no writes.
+// isUpToDate reports whether a row needs no write. It ignores small differences in the times, so that an idle cluster causes few
+// writes. An older CRD drops lastProgressTime, so its absence is no reason for one.
 func isUpToDate(current, desired v1alpha1.OwnerStatus) bool {
-	age := desired.LastSweepTime.Sub(current.LastSweepTime.Time).Abs()
+	sweepLag := desired.LastSweepTime.Sub(current.LastSweepTime.Time).Abs()
+	progressLag := desired.LastProgressTime.Sub(current.LastProgressTime.Time).Abs()
+	if sweepLag >= rowRefreshInterval || (progressLag >= v1alpha1.HeartbeatInterval && !current.LastProgressTime.IsZero()) {
+		return false
+	}
 	current.LastSweepTime = desired.LastSweepTime // exclude the time from the comparison; current is a copy
-	return age < rowRefreshInterval && equality.Semantic.DeepEqual(current, desired)
+	return equality.Semantic.DeepEqual(current.Result, desired.Result)
+}
+
+// isCurrent reports whether a row still counts. Its owner must be sweeping, and able to say so.
+func isCurrent(row *v1alpha1.OwnerStatus, in *syncInput) bool {
+	// A busy owner can need many sweep intervals for one pass, so the limit for its oldest result is generous.
+	maxSweepAge := 2 * (in.SweepInterval + rowRefreshInterval)
+	// An idle owner sweeps once per interval, plus its jitter. The row can lag by a minute, and the reader's copy by another.
+	maxSilence := in.SweepInterval*11/10 + 2*v1alpha1.HeartbeatInterval
+	return in.age(row.LastSweepTime) < maxSweepAge && (row.LastProgressTime.IsZero() || in.age(row.LastProgressTime) < maxSilence)
 }
 
 // dropFormerOwners removes the rows of agents that are neither in the active set nor the pruner. It then removes each
@@ -116,13 +138,11 @@ func setModes(s *v1alpha1.SweepReportStatus, in *syncInput, tables []string) {
 // sumTargets derives the result of each target from the recent rows of its owners. While these do not cover the target,
 // as during a change of owner, the target keeps its last result, if hadAgents says that agents have maintained it.
 func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
-	// An owner rewrites its row about once per SweepInterval + rowRefreshInterval. A row is recent for twice that long.
-	maxAge := 2 * (in.SweepInterval + rowRefreshInterval)
 	for i := range s.Targets {
 		target := &s.Targets[i]
 		var sum v1alpha1.Result
 		for _, row := range target.Owners {
-			if in.age(row.LastSweepTime) < maxAge {
+			if isCurrent(&row, in) {
 				sum.Merge(&row.Result)
 			}
 		}

@@ -10,7 +10,6 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -34,6 +33,11 @@ func testRow(node string, state status.State, age time.Duration) v1alpha1.OwnerS
 	}
 }
 
+func withProgress(row v1alpha1.OwnerStatus, age time.Duration) v1alpha1.OwnerStatus {
+	row.LastProgressTime = metav1.NewTime(testTime.Add(-age))
+	return row
+}
+
 // TestSetRows verifies when agent "a" rewrites its row in the target "owned". In every case, the agent must also
 // delete its row from the target "released".
 func TestSetRows(t *testing.T) {
@@ -43,28 +47,27 @@ func TestSetRows(t *testing.T) {
 	otherAgent := testRow("b", status.OK, 0)
 	differentCount := recent
 	differentCount.Stale++
+	desired = withProgress(desired, 0)
+	progressed, stalled := withProgress(recent, time.Minute-time.Second), withProgress(recent, time.Minute)
 
 	for name, tc := range map[string]struct{ before, want rows }{
 		"a missing row is added":    {before: rows{otherAgent}, want: rows{desired, otherAgent}},
 		"a recent row is kept":      {before: rows{recent}, want: rows{recent}},
+		"recent progress is kept":   {before: rows{progressed}, want: rows{progressed}},
+		"old progress is refreshed": {before: rows{stalled}, want: rows{desired}},
 		"an old row is refreshed":   {before: rows{old}, want: rows{desired}},
 		"a changed row is replaced": {before: rows{differentCount}, want: rows{desired}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := &v1alpha1.SweepReportStatus{Targets: []v1alpha1.TargetStatus{
-				{Name: "owned", Owners: tc.before},
-				{Name: "released", Owners: rows{desired, otherAgent}},
-			}}
+			s := &v1alpha1.SweepReportStatus{Targets: []v1alpha1.TargetStatus{{Name: "owned", Owners: tc.before}}}
+			in := &syncInput{rows: map[string]v1alpha1.OwnerStatus{"owned": desired}}
+			setRows(s, "a", in)
+			framework.Equal(t, s.Targets[0].Owners, tc.want)
+
+			s.Targets = append(s.Targets, v1alpha1.TargetStatus{Name: "released", Owners: rows{desired, otherAgent}})
 			// The input has no row for "released", which means that the agent no longer owns that target.
-			setRows(s, "a", &syncInput{
-				now:       kube.Time{Local: testTime},
-				timestamp: testTime,
-				rows:      map[string]v1alpha1.OwnerStatus{"owned": desired},
-			})
-			framework.Equal(t, s.Targets, []v1alpha1.TargetStatus{
-				{Name: "owned", Owners: tc.want},
-				{Name: "released", Owners: rows{otherAgent}},
-			})
+			setRows(s, "a", in)
+			framework.Equal(t, s.Targets[1].Owners, rows{otherAgent})
 		})
 	}
 }
@@ -88,6 +91,9 @@ func TestSumTargets(t *testing.T) {
 		"new target":                {want: "Pending 0"},
 		"partly swept":              {rows: rows{a}, previous: v1alpha1.Pending, want: "Pending 1"},
 		"outdated row":              {rows: rows{a, outdated}, want: "Pending 1"},
+		"quiet owner":               {rows: rows{a, withProgress(b, 185*time.Second)}, want: "OK 2"},
+		"silent owner":              {rows: rows{a, withProgress(b, 186*time.Second)}, want: "Pending 1"},
+		"busy owner":                {rows: rows{a, withProgress(testRow("b", status.OK, 20*time.Minute), 0)}, want: "OK 2"},
 		"row from the future":       {rows: rows{a, testRow("b", status.OK, -time.Hour)}, want: "Pending 1"},
 		"failed, partly swept":      {rows: rows{forbidden}, previous: status.OK, want: "Forbidden 1"},
 		"change of owner":           {previous: status.OK, want: "OK 7"},

@@ -129,6 +129,8 @@ type OwnerStatus struct {
 	// Name is the name of the owner's node.
 	// +required
 	Name string `json:"name"`
+	// LastProgressTime is when the owner last finished any resource, to within a minute. The row no longer counts once this time is older than 1.1 sweep intervals plus two minutes.
+	LastProgressTime metav1.Time `json:"lastProgressTime,omitzero"`
 
 	Result `json:",inline"`
 }

@@ -17,11 +17,7 @@ import (
 	"k8s.io/client-go/util/retry"
 
 	"github.com/unstale/unstale/api/v1alpha1"
-	"github.com/unstale/unstale/internal/deadline"
 )
-
-// reportTimeout limits one request for a SweepReport. Agents that are shutting down wait for these requests.
-const reportTimeout = 5 * time.Second
 
 // reportBackoff spreads out the retries of agents that write the SweepReport at the same time, over at most 7s.
 var reportBackoff = wait.Backoff{Duration: 20 * time.Millisecond, Factor: 1.2, Jitter: 1, Steps: 20}
@@ -105,8 +101,6 @@ func (c *Client) GetReport(ctx context.Context, name string) (*v1alpha1.SweepRep
 
 // getReport also returns the JSON of the status that a patch must start from.
 func (c *Client) getReport(ctx context.Context, name string) (*v1alpha1.SweepReport, []byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, deadline.Of(reportTimeout))
-	defer cancel()
 	var stored storedReport
 	ref := Ref{Resource: v1alpha1.SweepReports, Name: name}
 	err := c.Get(ctx, ref, &stored)
@@ -195,7 +189,7 @@ func (c *Client) UpdateReportStatus(
 			return err
 		}
 
-		patchCtx, cancel := context.WithTimeout(ctx, deadline.Of(reportTimeout))
+		patchCtx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
 		sent := time.Now()
 		response, err := c.patch(patchCtx, Ref{Resource: v1alpha1.SweepReports, Name: name}, "status", types.MergePatchType, patch)

@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -108,7 +109,11 @@ func TestSlowOwner(t *testing.T) {
 					return fault{}
 				}
 				f.addStaleEntries("deleted")
-				f.eventually(8*time.Minute, f.hasNoEntries("deleted"), f.hasEntries(nodes...))
+				f.advance(3 * time.Minute)
+				if f.hasNoEntries("deleted")() != nil && f.isReady() == nil {
+					f.Error("the agents are Healthy, although the owner is too slow to remove anything")
+				}
+				f.eventually(5*time.Minute, f.hasNoEntries("deleted"), f.hasEntries(nodes...))
 
 				owners := nodes
 				if handsOver {
@@ -122,6 +127,40 @@ func TestSlowOwner(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestSilentOwner denies all patches of one owner, which therefore can neither remove anything nor say so.
+func TestSilentOwner(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.extraConfig = "sweepInterval: 10s"
+		nodes := f.startCluster(2)
+		silent := without(nodes, f.report.Status.Reporter)[0]
+		f.inject = func(req request) fault {
+			if req.client == silent && strings.HasPrefix(req.action, "patch ") {
+				return fault{err: errForbidden}
+			}
+			return fault{}
+		}
+		f.addStaleEntries("deleted")
+		f.eventually(5*time.Minute, f.hasState(v1alpha1.NotSwept))
+		f.inject = nil
+		f.eventually(time.Minute, f.isReady, f.hasNoEntries("deleted"))
+	})
+}
+
+// TestBusyOwnerStaysHealthy has an owner whose pass takes five minutes, or 60 sweep intervals.
+func TestBusyOwnerStaysHealthy(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.extraConfig = "sweepInterval: 5s"
+		for _, name := range numbered("extra", 114) {
+			f.createWidget(name)
+		}
+		f.startCluster(1)
+		f.injectOn("get widgets", fault{delay: 10 * time.Second})
+		clear(f.requests)
+		f.consistently(15*time.Minute, f.isReady)
+		f.expect(f.hasAtMostRequests("patch sweepreports", 2*15)) // one heartbeat and one row per minute
+	})
 }
 
 // TestSlowAPIServer delays all requests of all agents, for less and then for more than five minutes.

@@ -146,9 +146,9 @@ func (f *fixture) reconfigure(node, extra string) {
 	f.advance(30 * time.Second) // the agent must load this file before the next one is written
 }
 
-// TestIdleAgentsWriteOnlyHeartbeats verifies the requests in an idle cluster. The only write must be one heartbeat per
-// minute to the SweepReport. Inactive agents must do nothing but list EndpointSlices.
-func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
+// TestIdleAgentsWriteRarely verifies the requests in an idle cluster. The only writes must be one heartbeat per minute, and the
+// progress of each owner after a sweep. Agents outside the active set must only list EndpointSlices.
+func TestIdleAgentsWriteRarely(t *testing.T) {
 	skipUnderRace(t)
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(7)
@@ -167,12 +167,13 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 			return fault{}
 		}
 
-		// Count the heartbeats, which must be 60 to 75 seconds apart. Any other patch of the SweepReport makes the
-		// number of patches exceed that count.
+		const resyncs = 3 // by each of the five active agents
+
+		// Count the heartbeats, which must be 60 to 75 seconds apart.
 		clear(f.requests)
 		last := f.report.Status.LastHeartbeatTime.Time
 		heartbeats := 0
-		patchesOnlyForHeartbeats := func() error {
+		patchesRarely := func() error {
 			current := f.report.Status.LastHeartbeatTime.Time
 			if current.Sub(last) >= time.Minute {
 				last = current
@@ -181,11 +182,10 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 			if age := time.Since(last); age > 75*time.Second {
 				return fmt.Errorf("the heartbeat is overdue: the last one was %s ago", age)
 			}
-			return compare("patch sweepreports", f.requests["patch sweepreports"], heartbeats)
+			return f.hasAtMostRequests("patch sweepreports", heartbeats+5*resyncs)()
 		}
-		const resyncs = 3 // by each of the five active agents
 		// The test ends before the owners refresh lastSweepTime, which they do every 15 minutes.
-		f.consistently(12*time.Minute, f.isReady, f.hasAtMostRequests("list nodes", 5*resyncs), patchesOnlyForHeartbeats)
+		f.consistently(12*time.Minute, f.isReady, f.hasAtMostRequests("list nodes", 5*resyncs), patchesRarely)
 	})
 }
 

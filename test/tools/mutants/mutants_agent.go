@@ -155,6 +155,8 @@ var agentMutants = []mutant{
 		"agent/report/reporter.go", "r.markMissingAgents(s)", ""},
 	{"a minority drops rows if no majority takes over", simulation, "TestMinorityWaitsBeforeDroppingRows",
 		"agent/report/reporter.go", " || in.now.Local.Sub(r.lastInMajority) > takeOverTimeout", ""},
+	{"the row of a silent owner lapses", simulation, "TestSilentOwner",
+		"agent/report/targets.go", "< maxSilence", "< 100*maxSilence"},
 	{"Ready ends if nobody sweeps a target", simulation, "TestAbandonedTargetIsNotHealthy",
 		"agent/report/targets.go", ") >= timeout", ") >= 100*timeout"},
 	{"Ready does not outlast an outage", simulation, "TestNoResultIsInheritedFromDeadAgents",

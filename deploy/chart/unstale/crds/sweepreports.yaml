@@ -353,6 +353,13 @@ spec:
                               but that unstale keeps, for example because of a finalizer.
                             format: int64
                             type: integer
+                          lastProgressTime:
+                            description: LastProgressTime is when the owner last finished
+                              any resource, to within a minute. The row no longer
+                              counts once this time is older than 1.1 sweep intervals
+                              plus two minutes.
+                            format: date-time
+                            type: string
                           lastSweepTime:
                             description: LastSweepTime is the time of the oldest sweep
                               that the result covers. While the outcome does not change,
