@@ -43,8 +43,9 @@ IMAGE   = $(REGISTRY)/unstale:$(IMAGE_TAG)
 # K8S selects the Kubernetes version; see test/tools/controlplane/build.sh. By default, tests accept any prebuilt version.
 # e2e uses the pinned one, which is the newest that unstale supports. Its kubelet is built from source. A server that is built
 # from source is compiled without inlining, so publish no benchmark that ran on one.
-e2e: export K8S ?= $(shell awk '$$1 == "k8s.io/kubernetes" { print $$2; exit }' test/tools/controlplane/go.mod)
-COMPAT_VERSIONS = v1.30 v1.34
+PINNED_VERSION = $(shell awk '$$1 == "k8s.io/kubernetes" { print $$2; exit }' test/tools/controlplane/go.mod)
+e2e: export K8S ?= $(PINNED_VERSION)
+COMPAT_VERSIONS = v1.30 v1.34 $(PINNED_VERSION)
 
 CONTROLPLANE = UNSTALE_CONTROLPLANE="$$(test/tools/controlplane/build.sh)"
 # GOGC=300 trades memory for CPU time in the tests and their API servers.
@@ -159,13 +160,13 @@ test-advice: controlplane ## Follow the steps of "unstale why" with a real contr
 	components=$$(test/tools/components.sh "$${version#Kubernetes }"); \
 	PATH="$$components:$$PATH" go test -tags=grpcnotrace,advice ./test/integration/advice $(TEST_FLAGS)
 
-test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt Kubernetes 1.30 and 1.34
+test-compat: ## Test the chart, its admission policies and a cleanup on Kubernetes 1.30, 1.34 and the newest supported one
 	@test/tools/preflight.sh go
 	@test/tools/tool.sh helm >/dev/null
 	@for version in $(COMPAT_VERSIONS); do \
 		echo "Testing on Kubernetes $$version." >&2; \
 		export K8S=$$version; test/tools/controlplane/build.sh >/dev/null || exit; \
-		$(TEST_ENV) go test -run '^(TestInstall|TestStolenToken|TestAgentsWork|TestPruner|TestReportOnlyTarget)$$' $(TEST_TAGS) $(TEST_FLAGS) ./test/integration/chart || exit; done
+		$(TEST_ENV) go test -run '^(TestInstall|TestStolenToken|TestPoliciesAtScale|TestAgentsWork|TestPruner|TestReportOnlyTarget)$$' $(TEST_TAGS) $(TEST_FLAGS) ./test/integration/chart || exit; done
 
 test-dockerfile: ## Build the Dockerfile with buildah and run the image's binary (requires root)
 	@test/tools/preflight.sh go root buildah

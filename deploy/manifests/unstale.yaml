@@ -416,23 +416,32 @@ spec:
   # The entries at each path, after and before the request.
   - name: new0
     expression: >-
-      object[?"status"][?"nodes"].orValue([])
+      dyn(object[?"status"][?"nodes"].orValue([]))
   - name: old0
     expression: >-
-      oldObject[?"status"][?"nodes"].orValue([])
+      dyn(oldObject[?"status"][?"nodes"].orValue([]))
+  - name: new0Keys
+    expression: >-
+      variables.new0.map(v, "%x".format(["%s".format([v])])).join("&")
+  - name: new0Middle
+    expression: variables.new0Keys.indexOf("&", variables.new0Keys.size() / 2)
+  - name: new0Index1
+    expression: url("/?" + variables.new0Keys.substring(0, variables.new0Middle)).getQuery()
+  - name: new0Index2
+    expression: url("/?" + variables.new0Keys.substring(variables.new0Middle)).getQuery()
   # The object, its metadata, and every other parent of those paths.
   - name: newParent0
     expression: >-
-      object[?"metadata"].orValue({})
+      dyn(object[?"metadata"].orValue({}))
   - name: oldParent0
     expression: >-
-      oldObject[?"metadata"].orValue({})
+      dyn(oldObject[?"metadata"].orValue({}))
   - name: newParent1
     expression: >-
-      object[?"status"].orValue({})
+      dyn(object[?"status"].orValue({}))
   - name: oldParent1
     expression: >-
-      oldObject[?"status"].orValue({})
+      dyn(oldObject[?"status"].orValue({}))
   - name: newParent2
     expression: >-
       dyn(object)
@@ -447,30 +456,33 @@ spec:
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
+  # The index makes the check of a list linear, but the comparison decides, because different items can share a key. The slow
+  # search serves for a list that cannot be indexed.
   - expression: >-
-      dyn(variables.new0) == null && dyn(variables.old0) == null ||
+      variables.new0 == null && variables.old0 == null ||
       type(variables.new0) == map &&
         variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) ||
       type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (
+        variables.old0.filter(v, "%x".format(["%s".format([v])]) in variables.new0Index1 || "%x".format(["%s".format([v])]) in variables.new0Index2) == variables.new0 ||
         variables.new0.all(v, v in variables.old0))
     message: "entries in status.nodes may only be removed, not added or changed"
     reason: Forbidden
   - expression: >-
-      dyn(variables.newParent0) == null && dyn(variables.oldParent0) == null ||
+      variables.newParent0 == null && variables.oldParent0 == null ||
       variables.newParent0.all(k, k in ["managedFields","generation"] ||
         k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) &&
       variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)
     message: "other fields in metadata must not change"
     reason: Forbidden
   - expression: >-
-      dyn(variables.newParent1) == null && dyn(variables.oldParent1) == null ||
+      variables.newParent1 == null && variables.oldParent1 == null ||
       variables.newParent1.all(k, k in ["nodes"] ||
         k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) &&
       variables.oldParent1.all(k, k in ["nodes"] || k in variables.newParent1)
     message: "other fields in status must not change"
     reason: Forbidden
   - expression: >-
-      dyn(variables.newParent2) == null && dyn(variables.oldParent2) == null ||
+      variables.newParent2 == null && variables.oldParent2 == null ||
       variables.newParent2.all(k, k in ["metadata","status"] ||
         k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) &&
       variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)
@@ -500,17 +512,26 @@ spec:
   # The entries at each path, after and before the request.
   - name: new0
     expression: >-
-      object[?"metadata"][?"annotations"].orValue([])
+      dyn(object[?"metadata"][?"annotations"].orValue([]))
   - name: old0
     expression: >-
-      oldObject[?"metadata"][?"annotations"].orValue([])
+      dyn(oldObject[?"metadata"][?"annotations"].orValue([]))
+  - name: new0Keys
+    expression: >-
+      variables.new0.map(v, "%x".format(["%s".format([v])])).join("&")
+  - name: new0Middle
+    expression: variables.new0Keys.indexOf("&", variables.new0Keys.size() / 2)
+  - name: new0Index1
+    expression: url("/?" + variables.new0Keys.substring(0, variables.new0Middle)).getQuery()
+  - name: new0Index2
+    expression: url("/?" + variables.new0Keys.substring(variables.new0Middle)).getQuery()
   # The object, its metadata, and every other parent of those paths.
   - name: newParent0
     expression: >-
-      object[?"metadata"].orValue({})
+      dyn(object[?"metadata"].orValue({}))
   - name: oldParent0
     expression: >-
-      oldObject[?"metadata"].orValue({})
+      dyn(oldObject[?"metadata"].orValue({}))
   - name: newParent1
     expression: >-
       dyn(object)
@@ -525,11 +546,14 @@ spec:
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
+  # The index makes the check of a list linear, but the comparison decides, because different items can share a key. The slow
+  # search serves for a list that cannot be indexed.
   - expression: >-
-      dyn(variables.new0) == null && dyn(variables.old0) == null ||
+      variables.new0 == null && variables.old0 == null ||
       type(variables.new0) == map &&
         variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) ||
       type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (
+        variables.old0.filter(v, "%x".format(["%s".format([v])]) in variables.new0Index1 || "%x".format(["%s".format([v])]) in variables.new0Index2) == variables.new0 ||
         variables.new0.all(v, v in variables.old0))
     message: "entries in metadata.annotations may only be removed, not added or changed"
     reason: Forbidden
@@ -542,14 +566,14 @@ spec:
     message: "only entries that a target selects may be removed from metadata.annotations"
     reason: Forbidden
   - expression: >-
-      dyn(variables.newParent0) == null && dyn(variables.oldParent0) == null ||
+      variables.newParent0 == null && variables.oldParent0 == null ||
       variables.newParent0.all(k, k in ["managedFields","generation","annotations"] ||
         k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) &&
       variables.oldParent0.all(k, k in ["managedFields","generation","annotations"] || k in variables.newParent0)
     message: "other fields in metadata must not change"
     reason: Forbidden
   - expression: >-
-      dyn(variables.newParent1) == null && dyn(variables.oldParent1) == null ||
+      variables.newParent1 == null && variables.oldParent1 == null ||
       variables.newParent1.all(k, k in ["metadata"] ||
         k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) &&
       variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)
@@ -579,23 +603,32 @@ spec:
   # The entries at each path, after and before the request.
   - name: new0
     expression: >-
-      object[?"status"][?"nodes"].orValue([])
+      dyn(object[?"status"][?"nodes"].orValue([]))
   - name: old0
     expression: >-
-      oldObject[?"status"][?"nodes"].orValue([])
+      dyn(oldObject[?"status"][?"nodes"].orValue([]))
+  - name: new0Keys
+    expression: >-
+      variables.new0.map(v, "%x".format(["%s".format([v])])).join("&")
+  - name: new0Middle
+    expression: variables.new0Keys.indexOf("&", variables.new0Keys.size() / 2)
+  - name: new0Index1
+    expression: url("/?" + variables.new0Keys.substring(0, variables.new0Middle)).getQuery()
+  - name: new0Index2
+    expression: url("/?" + variables.new0Keys.substring(variables.new0Middle)).getQuery()
   # The object, its metadata, and every other parent of those paths.
   - name: newParent0
     expression: >-
-      object[?"metadata"].orValue({})
+      dyn(object[?"metadata"].orValue({}))
   - name: oldParent0
     expression: >-
-      oldObject[?"metadata"].orValue({})
+      dyn(oldObject[?"metadata"].orValue({}))
   - name: newParent1
     expression: >-
-      object[?"status"].orValue({})
+      dyn(object[?"status"].orValue({}))
   - name: oldParent1
     expression: >-
-      oldObject[?"status"].orValue({})
+      dyn(oldObject[?"status"].orValue({}))
   - name: newParent2
     expression: >-
       dyn(object)
@@ -610,30 +643,33 @@ spec:
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
+  # The index makes the check of a list linear, but the comparison decides, because different items can share a key. The slow
+  # search serves for a list that cannot be indexed.
   - expression: >-
-      dyn(variables.new0) == null && dyn(variables.old0) == null ||
+      variables.new0 == null && variables.old0 == null ||
       type(variables.new0) == map &&
         variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) ||
       type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (
+        variables.old0.filter(v, "%x".format(["%s".format([v])]) in variables.new0Index1 || "%x".format(["%s".format([v])]) in variables.new0Index2) == variables.new0 ||
         variables.new0.all(v, v in variables.old0))
     message: "entries in status.nodes may only be removed, not added or changed"
     reason: Forbidden
   - expression: >-
-      dyn(variables.newParent0) == null && dyn(variables.oldParent0) == null ||
+      variables.newParent0 == null && variables.oldParent0 == null ||
       variables.newParent0.all(k, k in ["managedFields","generation"] ||
         k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) &&
       variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)
     message: "other fields in metadata must not change"
     reason: Forbidden
   - expression: >-
-      dyn(variables.newParent1) == null && dyn(variables.oldParent1) == null ||
+      variables.newParent1 == null && variables.oldParent1 == null ||
       variables.newParent1.all(k, k in ["nodes"] ||
         k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) &&
       variables.oldParent1.all(k, k in ["nodes"] || k in variables.newParent1)
     message: "other fields in status must not change"
     reason: Forbidden
   - expression: >-
-      dyn(variables.newParent2) == null && dyn(variables.oldParent2) == null ||
+      variables.newParent2 == null && variables.oldParent2 == null ||
       variables.newParent2.all(k, k in ["metadata","status"] ||
         k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) &&
       variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)
@@ -663,23 +699,32 @@ spec:
   # The entries at each path, after and before the request.
   - name: new0
     expression: >-
-      object[?"status"][?"nodes"].orValue([])
+      dyn(object[?"status"][?"nodes"].orValue([]))
   - name: old0
     expression: >-
-      oldObject[?"status"][?"nodes"].orValue([])
+      dyn(oldObject[?"status"][?"nodes"].orValue([]))
+  - name: new0Keys
+    expression: >-
+      variables.new0.map(v, "%x".format(["%s".format([v])])).join("&")
+  - name: new0Middle
+    expression: variables.new0Keys.indexOf("&", variables.new0Keys.size() / 2)
+  - name: new0Index1
+    expression: url("/?" + variables.new0Keys.substring(0, variables.new0Middle)).getQuery()
+  - name: new0Index2
+    expression: url("/?" + variables.new0Keys.substring(variables.new0Middle)).getQuery()
   # The object, its metadata, and every other parent of those paths.
   - name: newParent0
     expression: >-
-      object[?"metadata"].orValue({})
+      dyn(object[?"metadata"].orValue({}))
   - name: oldParent0
     expression: >-
-      oldObject[?"metadata"].orValue({})
+      dyn(oldObject[?"metadata"].orValue({}))
   - name: newParent1
     expression: >-
-      object[?"status"].orValue({})
+      dyn(object[?"status"].orValue({}))
   - name: oldParent1
     expression: >-
-      oldObject[?"status"].orValue({})
+      dyn(oldObject[?"status"].orValue({}))
   - name: newParent2
     expression: >-
       dyn(object)
@@ -694,30 +739,33 @@ spec:
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
+  # The index makes the check of a list linear, but the comparison decides, because different items can share a key. The slow
+  # search serves for a list that cannot be indexed.
   - expression: >-
-      dyn(variables.new0) == null && dyn(variables.old0) == null ||
+      variables.new0 == null && variables.old0 == null ||
       type(variables.new0) == map &&
         variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) ||
       type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (
+        variables.old0.filter(v, "%x".format(["%s".format([v])]) in variables.new0Index1 || "%x".format(["%s".format([v])]) in variables.new0Index2) == variables.new0 ||
         variables.new0.all(v, v in variables.old0))
     message: "entries in status.nodes may only be removed, not added or changed"
     reason: Forbidden
   - expression: >-
-      dyn(variables.newParent0) == null && dyn(variables.oldParent0) == null ||
+      variables.newParent0 == null && variables.oldParent0 == null ||
       variables.newParent0.all(k, k in ["managedFields","generation"] ||
         k in variables.oldParent0 && variables.newParent0[k] == variables.oldParent0[k]) &&
       variables.oldParent0.all(k, k in ["managedFields","generation"] || k in variables.newParent0)
     message: "other fields in metadata must not change"
     reason: Forbidden
   - expression: >-
-      dyn(variables.newParent1) == null && dyn(variables.oldParent1) == null ||
+      variables.newParent1 == null && variables.oldParent1 == null ||
       variables.newParent1.all(k, k in ["nodes"] ||
         k in variables.oldParent1 && variables.newParent1[k] == variables.oldParent1[k]) &&
       variables.oldParent1.all(k, k in ["nodes"] || k in variables.newParent1)
     message: "other fields in status must not change"
     reason: Forbidden
   - expression: >-
-      dyn(variables.newParent2) == null && dyn(variables.oldParent2) == null ||
+      variables.newParent2 == null && variables.oldParent2 == null ||
       variables.newParent2.all(k, k in ["metadata","status"] ||
         k in variables.oldParent2 && variables.newParent2[k] == variables.oldParent2[k]) &&
       variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)

@@ -66,7 +66,7 @@ type cluster struct {
 func installChart(t testing.TB, server *apiserver.Server, values string) *cluster {
 	t.Helper()
 	c := &cluster{Server: server}
-	c.objects = renderObjects(t, values, "--kube-version", c.Version(t).String()) // the check of lists depends on the version
+	c.objects = renderObjects(t, values, "--kube-version", c.Version(t).String())
 	c.config = parseAgentConfig(t, c.objects)
 
 	c.installCRDs(t)

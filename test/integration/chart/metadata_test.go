@@ -5,8 +5,6 @@ package chart
 import (
 	"encoding/json"
 	"fmt"
-	"net/http"
-	"strings"
 	"testing"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -70,14 +68,9 @@ func finalizersPatch(t *testing.T, finalizers []string) string {
 	return fmt.Sprintf(`{"metadata":{"finalizers":%s}}`, list)
 }
 
-// manyNodeFinalizers returns one finalizer for each of 5,526 nodes, the number in falcosecurity/falco-operator#377. It
-// returns only 900 before Kubernetes 1.33, where the policies are limited to shorter lists.
-func manyNodeFinalizers(t *testing.T, c *cluster) []string {
-	count := 5526
-	if c.Version(t).Minor() < 33 {
-		count = 900
-	}
-	finalizers := make([]string, count)
+// manyNodeFinalizers returns one finalizer for each of 5,526 nodes, the number in falcosecurity/falco-operator#377.
+func manyNodeFinalizers() []string {
+	finalizers := make([]string, 5526)
 	for i := range finalizers {
 		finalizers[i] = fmt.Sprintf("%sip-10-0-%d-%d.eu-central-1.compute.internal", nodeFinalizerPrefix, i/256, i%256)
 	}
@@ -132,7 +125,7 @@ spec: {a: 1}
 // metadataTargets selects. The token is bound to a pod on the given node.
 func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 	namespace := c.Namespace(t)
-	largeFinalizers := append(manyNodeFinalizers(t, c), otherFinalizer)
+	largeFinalizers := append(manyNodeFinalizers(), otherFinalizer)
 	createGizmos(t, c, namespace, largeFinalizers)
 	c.Apply(t, namespace, "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: locks, annotations: {holder: n1}}\ndata: {a: b}\n")
 	c.Apply(t, namespace, deploymentManifest)
@@ -295,13 +288,7 @@ func testMetadataPolicies(t *testing.T, c *cluster, node string) {
 	}
 
 	t.Run("remove another writer's finalizer from a large list", func(t *testing.T) {
-		// If the policy's fast check fails, the policy tries a quadratic check that is meant for lists with duplicates.
-		// The quadratic check can exceed the CEL cost budget, which also denies the request. Accept either denial.
 		otherFinalizerPath := fmt.Sprintf("/metadata/finalizers/%d", len(largeFinalizers)-1)
-		request := patch("large", "["+removeOps(otherFinalizerPath)+"]")
-		code, text := request.send(t, agent)
-		if code == http.StatusOK || !strings.Contains(text, deniedByPolicy) {
-			t.Errorf("got %d: %.300s, want a denial", code, text)
-		}
+		patch("large", "["+removeOps(otherFinalizerPath)+"]").waitUntilForbidden(t, agent, "only entries that a target selects")
 	})
 }

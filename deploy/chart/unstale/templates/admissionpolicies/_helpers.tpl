@@ -37,10 +37,38 @@ spec:
 
 {{/*
 unstale.cel.fieldOrDefault returns a CEL expression for the field at .path in the variable .of, or .default if the field is
-unset. An example is object[?"status"][?"nodes"].orValue([]).
+unset. An example is dyn(object[?"status"][?"nodes"].orValue([])). Without dyn, the field would get the type of the default, and CEL
+would charge each lookup in a map as a search of a list, which exceeds the API server's cost limit at 1,000 keys.
 */}}
 {{- define "unstale.cel.fieldOrDefault" -}}
-{{- if .path }}{{ .of }}{{ range .path }}[?{{ toJson . }}]{{ end }}.orValue({{ .default }}){{ else }}dyn({{ .of }}){{ end -}}
+dyn({{ .of }}{{ range .path }}[?{{ toJson . }}]{{ end }}{{ if .path }}.orValue({{ .default }}){{ end }})
+{{- end -}}
+
+{{/*
+unstale.cel.indexVariables takes the name of a variable that holds a list, and declares the variables NAMEIndex1 and NAMEIndex2.
+These maps together have the unstale.cel.indexKey of each item. Searching a list for each of its items takes quadratic time, which
+is too slow for thousands of nodes. The CEL of Kubernetes 1.30 has no macro that builds a map, so this joins the keys into the query
+of a URL, and parses that. It takes two halves, because Go limits a query to 10,000 keys, and CEL the cost of each expression.
+*/}}
+{{- define "unstale.cel.indexVariables" -}}
+{{- $keys := print "variables." . "Keys" -}}
+- name: {{ . }}Keys
+  expression: >-
+    variables.{{ . }}.map(v, {{ include "unstale.cel.indexKey" "v" }}).join("&")
+- name: {{ . }}Middle
+  expression: {{ $keys }}.indexOf("&", {{ $keys }}.size() / 2)
+- name: {{ . }}Index1
+  expression: url("/?" + {{ $keys }}.substring(0, variables.{{ . }}Middle)).getQuery()
+- name: {{ . }}Index2
+  expression: url("/?" + {{ $keys }}.substring(variables.{{ . }}Middle)).getQuery()
+{{- end -}}
+
+{{/*
+unstale.cel.indexKey takes a CEL expression for an item, and returns one for the item's text in hexadecimal, which needs no escaping
+in a URL. The text rounds fractions, so equal keys do not prove that two items are equal.
+*/}}
+{{- define "unstale.cel.indexKey" -}}
+"%x".format(["%s".format([{{ . }}])])
 {{- end -}}
 
 {{/*

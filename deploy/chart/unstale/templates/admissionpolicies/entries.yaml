@@ -22,11 +22,6 @@ their paths apply to every object that RBAC lets the token patch, even if a path
 {{- if .Values.admissionPolicies.enabled }}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- $reservedNames := .Files.Get "files/reserved-names.txt" | trim }}
-{{- /*
-Searching a list for each of its items exceeds the CEL cost budget above about 1,000 items. Newer servers can index the list by
-node name instead. Indexing fails if a node appears twice, in which case || falls back to the search.
-*/}}
-{{- $canIndex := semverCompare ">=1.33.0-0" .Capabilities.KubeVersion.Version }}
 
 {{- /*
 Group the targets' paths by policy. In the metadata, each path also gets the selectors of its targets. With node recovery,
@@ -42,7 +37,7 @@ nodes.yaml decides how a Node may be patched, and ../validation.yaml refuses to 
 {{- $_ := set $policies $id $policy }}
 {{- if not $target.reportOnly }}
 {{- range $path := $target.paths }}
-{{- $field := index $policy.fields $path.path | default (dict "nodeField" ($path.nodeField | default "") "selectors" list) }}
+{{- $field := index $policy.fields $path.path | default (dict "selectors" list) }}
 {{- $_ := set $policy.fields $path.path $field }}
 {{- if not $inStatus }}
 {{- $selector := include "unstale.cel.selectsEntry" (dict "target" $target "path" $path "reservedNames" $reservedNames) }}
@@ -96,16 +91,7 @@ spec:
   - name: old{{ $i }}
     expression: >-
       {{ include "unstale.cel.fieldOrDefault" (dict "of" "oldObject" "path" $elements "default" "[]") }}
-  {{- if $canIndex }}
-  {{- $nodeField := include "unstale.splitPath" (index $policy.fields $path).nodeField | fromJsonArray }}
-  {{- $nodeName := include "unstale.cel.fieldOrDefault" (dict "of" "v" "path" $nodeField "default" `""`) }}
-  - name: old{{ $i }}ByNode
-    expression: >-
-      variables.old{{ $i }}.transformMapEntry(i, v, { {{- $nodeName }}: v})
-  - name: new{{ $i }}ByNode
-    expression: >-
-      variables.new{{ $i }}.transformMapEntry(i, v, { {{- $nodeName }}: v})
-  {{- end }}
+  {{- include "unstale.cel.indexVariables" (print "new" $i) | nindent 2 }}
   {{- end }}
   # The object, its metadata, and every other parent of those paths.
   {{- range $i, $parent := $parents }}
@@ -124,27 +110,24 @@ spec:
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
+  # The index makes the check of a list linear, but the comparison decides, because different items can share a key. The slow
+  # search serves for a list that cannot be indexed.
+  {{- $key := include "unstale.cel.indexKey" "v" }}
   {{- range $i, $path := $paths }}
   {{- $old := print "variables.old" $i }}
   {{- $new := print "variables.new" $i }}
   - expression: >-
-      dyn({{ $new }}) == null && dyn({{ $old }}) == null ||
+      {{ $new }} == null && {{ $old }} == null ||
       type({{ $new }}) == map &&
         {{ $new }}.all(k, k in {{ $old }} && {{ $new }}[k] == {{ $old }}[k]) ||
       type({{ $new }}) == list && {{ $new }}.size() <= {{ $old }}.size() && (
-        {{- if $canIndex }}
-        {{ $new }}ByNode.all(k, k in {{ $old }}ByNode && {{ $new }}ByNode[k] == {{ $old }}ByNode[k]) ||
-        {{- end }}
+        {{ $old }}.filter(v, {{ $key }} in {{ $new }}Index1 || {{ $key }} in {{ $new }}Index2) == {{ $new }} ||
         {{ $new }}.all(v, v in {{ $old }}))
     message: {{ printf "entries in %s may only be removed, not added or changed" $path | quote }}
     reason: Forbidden
   {{- with $selectors := (index $policy.fields $path).selectors }}
   # Other writers share the metadata, so each entry must either remain or be selected by a target.
   - expression: >-
-      {{- if and $canIndex (eq $path "metadata.finalizers") }}
-      {{ $old }}.all(v, v in {{ $new }}ByNode ||
-        {{- join " ||\n" $selectors | nindent 8 }}) ||
-      {{- end }}
       {{ $old }}.all(v, v in {{ $new }} ||
         {{- join " ||\n" $selectors | nindent 8 }})
     message: {{ printf "only entries that a target selects may be removed from %s" $path | quote }}
@@ -156,7 +139,7 @@ spec:
   {{- $new := print "variables.newParent" $i }}
   {{- $exempt := index $mayChange $parent | toJson }}
   - expression: >-
-      dyn({{ $new }}) == null && dyn({{ $old }}) == null ||
+      {{ $new }} == null && {{ $old }} == null ||
       {{ $new }}.all(k, k in {{ $exempt }} ||
         k in {{ $old }} && {{ $new }}[k] == {{ $old }}[k]) &&
       {{ $old }}.all(k, k in {{ $exempt }} || k in {{ $new }})
