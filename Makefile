@@ -223,7 +223,7 @@ screenshots: build controlplane ## Regenerate docs/images from the demo (require
 	@$(CONTROLPLANE) go run ./test/demo -screenshot docs/images/page.png
 
 bench: build controlplane ## Run the benchmarks and write bench.json (B=NAME selects one)
-	@$(CONTROLPLANE) UNSTALE="$(or $(UNSTALE),$(CURDIR)/bin/unstale)" B="$(B)" go run ./test/bench $(ARGS)
+	@$(CONTROLPLANE) UNSTALE="$(or $(UNSTALE),$(CURDIR)/bin/unstale)" HELM="$$(test/tools/tool.sh helm)" B="$(B)" go run ./test/bench $(ARGS)
 
 bench-kernel: build controlplane ## Benchmark the kernel tables (requires root; ARGS is passed to go test)
 	@test/tools/preflight.sh go root ipset conntrack bpftool

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -35,9 +36,12 @@ const (
 // policyTarget is the name of the entries target in the agent configuration.
 const policyTarget = "nri-topology-aware"
 
-// startAgents starts an agent process for each node, without waiting for readiness. fields holds top-level fields of
-// the configuration.
+// startAgents installs the chart, and starts an agent process for each node, without waiting for readiness. fields holds top-level
+// fields of the configuration.
 func (r *runner) startAgents(ctx context.Context, c *cluster, nodes []string, fields map[string]any) (daemonGroup, error) {
+	if err := r.installChart(ctx, c, fields); err != nil {
+		return nil, err
+	}
 	dir, err := os.MkdirTemp(r.tempDir, "agents-")
 	if err != nil {
 		return nil, err
@@ -65,11 +69,11 @@ func (r *runner) startAgents(ctx context.Context, c *cluster, nodes []string, fi
 		if err != nil {
 			return nil, err
 		}
-		configFile := filepath.Join(dir, node+".yaml")
-		if err := os.WriteFile(configFile, data, 0o600); err != nil {
+		configFile, kubeconfig := filepath.Join(dir, node+".yaml"), filepath.Join(dir, node+".kubeconfig")
+		if err := errors.Join(os.WriteFile(configFile, data, 0o600), c.writeAgentKubeconfig(ctx, node, kubeconfig)); err != nil {
 			return nil, err
 		}
-		return r.startDaemon(ctx, node, r.unstale, "agent", "--config", configFile, "--node", node, "--kubeconfig", c.server.Kubeconfig)
+		return r.startDaemon(ctx, node, r.unstale, "agent", "--config", configFile, "--node", node, "--kubeconfig", kubeconfig)
 	})
 }
 

@@ -19,6 +19,8 @@ import (
 	"k8s.io/client-go/rest"
 	"sigs.k8s.io/yaml"
 
+	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -41,8 +43,8 @@ type cluster struct {
 	gossipPort  int // of the agent processes
 }
 
-// startCluster starts a control plane, and creates the namespace and the TopologyAwarePolicy CRD. The caller must close
-// the cluster.
+// startCluster starts a control plane, and creates the namespace, the TopologyAwarePolicy CRD and unstale's own. The
+// caller must close the cluster.
 func (r *runner) startCluster(ctx context.Context) (_ *cluster, err error) {
 	log.Print("starting the control plane")
 	dir, err := os.MkdirTemp(r.tempDir, "audit-")
@@ -73,7 +75,12 @@ func (r *runner) startCluster(ctx context.Context) (_ *cluster, err error) {
 	if err := c.createFromYAML(ctx, apiserver.Namespaces, namespaceManifest); err != nil {
 		return nil, err
 	}
-	if err := c.installCRD(ctx, apiserver.TopologyAwarePolicyCRD, apiserver.TopologyAwarePolicies); err != nil {
+	err = errors.Join(
+		c.installCRD(ctx, apiserver.TopologyAwarePolicyCRD, apiserver.TopologyAwarePolicies),
+		c.installCRD(ctx, deploy.SweepReportCRD, v1alpha1.SweepReports),
+		c.installCRD(ctx, deploy.RemovalCRD, v1alpha1.Removals),
+	)
+	if err != nil {
 		return nil, err
 	}
 	return c, nil

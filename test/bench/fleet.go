@@ -8,6 +8,8 @@ import (
 	"runtime/debug"
 	"time"
 
+	"k8s.io/apimachinery/pkg/types"
+
 	"github.com/unstale/unstale/test/framework/agentfleet"
 	"github.com/unstale/unstale/test/framework/memnet"
 )
@@ -23,8 +25,8 @@ const (
 type fleetOptions struct {
 	entriesOptions
 	agents        int
-	service       string // see agentfleet.Options
-	probeSlowdown int    // see memnet.Network
+	hasService    bool // otherwise, the agents join each other directly
+	probeSlowdown int  // see memnet.Network
 }
 
 // fleet runs many agents in this process, against a control plane of their own.
@@ -51,10 +53,17 @@ func (r *runner) startFleet(ctx context.Context, opts fleetOptions) (_ *fleet, e
 			f.close(&err)
 		}
 	}()
-	if err := c.createReportNodesAndPolicies(ctx, f.nodes, opts.names...); err != nil {
+	if err := c.createNodesAndPolicies(ctx, f.nodes, opts.names...); err != nil {
 		return nil, err
 	}
 
+	if err := r.installChart(ctx, c, opts.config()); err != nil {
+		return nil, err
+	}
+	var service types.NamespacedName
+	if opts.hasService {
+		service = types.NamespacedName{Namespace: namespace, Name: release}
+	}
 	dir, err := os.MkdirTemp(r.tempDir, "fleet-")
 	if err != nil {
 		return nil, err
@@ -64,14 +73,18 @@ func (r *runner) startFleet(ctx context.Context, opts fleetOptions) (_ *fleet, e
 		Network: &memnet.Network{Delay: time.Millisecond, ProbeSlowdown: opts.probeSlowdown, MaxInFlight: maxPacketsInFlight},
 		Dir:     dir,
 		Config:  opts.config(),
-		Service: opts.service,
+		Service: service,
 	})
 	if err != nil {
 		return nil, err
 	}
 	log.Printf("starting %d agents", len(f.nodes))
 	for _, node := range f.nodes {
-		if err := f.agents.Start(ctx, node); err != nil {
+		api, err := c.agentConfig(ctx, node)
+		if err != nil {
+			return nil, err
+		}
+		if err := f.agents.Start(ctx, node, api); err != nil {
 			return nil, err
 		}
 		time.Sleep(time.Second / startsPerSecond)

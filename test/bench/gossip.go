@@ -70,7 +70,7 @@ func (r *runner) measureGossip(ctx context.Context) (err error) {
 	remaining := len(names) - r.scaled(gossipLeavers)
 
 	log.Printf("creating %d Nodes", len(names))
-	if err := c.createReportNodesAndPolicies(ctx, names, policy.Name); err != nil {
+	if err := c.createNodesAndPolicies(ctx, names, policy.Name); err != nil {
 		return err
 	}
 	key, keyFile := gossip.GenerateKey(), filepath.Join(r.tempDir, "gossip-key")
@@ -94,11 +94,11 @@ func (r *runner) measureGossip(ctx context.Context) (err error) {
 		"bindAddress": gossipIP(0), "advertiseAddress": address.IP, "port": gossipPort, "keyFile": keyFile,
 		"service": fields{"namespace": namespace, "name": "unstale"},
 	}
-	start := time.Now()
 	agent, err := r.startAgents(ctx, c, names[:1], config)
 	if err != nil {
 		return err
 	}
+	start := time.Now()
 	defer agent.kill()
 
 	waitFor := func(condition string, interval time.Duration, check func(server.Status) bool) error {

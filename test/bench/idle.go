@@ -69,7 +69,7 @@ func measureIdle(ctx context.Context, r *runner) (err error) {
 		}
 		defer s.c.close(&err)
 		s.c.gossipPort += i
-		if err := s.c.createReportNodesAndPolicies(ctx, nodes, idlePolicies...); err != nil {
+		if err := s.c.createNodesAndPolicies(ctx, nodes, idlePolicies...); err != nil {
 			return err
 		}
 		if s.agents, err = r.startAgents(ctx, s.c, s.nodes, config); err != nil {
@@ -153,7 +153,7 @@ func measureIdleRequests(ctx context.Context, r *runner) error {
 	// All sizes mostly wait, so they run side by side, each with its own control plane.
 	perMinute, baseline := make(samples, len(idleSizes)), make(samples, len(idleSizes))
 	err = parallelize(ctx, len(idleSizes), len(idleSizes), func(ctx context.Context, i int) (err error) {
-		f, err := r.startFleet(ctx, fleetOptions{entriesOptions: opts, agents: r.scaled(idleSizes[i]), service: "unstale", probeSlowdown: 2})
+		f, err := r.startFleet(ctx, fleetOptions{entriesOptions: opts, agents: r.scaled(idleSizes[i]), hasService: true, probeSlowdown: 2})
 		if err != nil {
 			return err
 		}

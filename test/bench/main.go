@@ -9,6 +9,7 @@
 // Each metric is the median of its runs. The metrics are printed as a table and written to bench.json. The exit status
 // is 1 if a benchmark fails or misses a correctness goal.
 //
+// The agents have the chart's roles, admission policies and FlowSchema. The baselines are administrators, to whom none apply.
 // Requests are counted in the API server's audit log. Everything shares one machine, so times depend heavily on its
 // CPUs and load.
 package main
@@ -44,17 +45,20 @@ var benchmarks = []benchmark{
 
 // runner holds the state that the benchmarks of one invocation share.
 type runner struct {
-	runs    int
-	scale   int
-	unstale string // path of the binary
-	tempDir string // removed on exit
-	metrics []*metric
+	runs     int
+	scale    int
+	policies bool   // install the chart's admission policies
+	unstale  string // path of the binary
+	helm     string // likewise
+	tempDir  string // removed on exit
+	metrics  []*metric
 }
 
 func main() {
-	r := &runner{unstale: os.Getenv("UNSTALE")}
+	r := &runner{unstale: os.Getenv("UNSTALE"), helm: os.Getenv("HELM")}
 	flag.IntVar(&r.runs, "runs", 3, "number of measurements per metric")
 	flag.IntVar(&r.scale, "scale", 1, "divide the size of each benchmark except failover by `N`")
+	flag.BoolVar(&r.policies, "policies", true, "install the chart's admission policies; turn them off to measure their cost")
 	flag.Usage = func() {
 		for _, b := range benchmarks {
 			fmt.Fprintf(os.Stderr, "  B=%s\n    \t%s\n", b.name, b.description)
@@ -77,8 +81,8 @@ func (r *runner) run(ctx context.Context, names []string) (err error) {
 	switch {
 	case runtime.GOOS != "linux":
 		return errors.New("the benchmarks run only on Linux")
-	case r.unstale == "" || os.Getenv(controlPlaneEnv) == "":
-		return errors.New("UNSTALE or " + controlPlaneEnv + " is not set; run the benchmarks with make bench")
+	case r.unstale == "" || r.helm == "" || os.Getenv(controlPlaneEnv) == "":
+		return errors.New("UNSTALE, HELM or " + controlPlaneEnv + " is not set; run the benchmarks with make bench")
 	case r.runs < 1 || r.scale < 1:
 		return errors.New("-runs and -scale must be at least 1")
 	}

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -33,10 +32,9 @@ func (c *cluster) policies() dynamic.ResourceInterface {
 	return c.client.Resource(apiserver.TopologyAwarePolicies).Namespace(namespace)
 }
 
-// createReportNodesAndPolicies creates the SweepReport, the Nodes, and policies that each have a key for every Node.
-func (c *cluster) createReportNodesAndPolicies(ctx context.Context, nodes []string, policies ...string) error {
-	reportErr := c.installReport(ctx)
-	if err := errors.Join(reportErr, c.createNodes(ctx, nodes...)); err != nil {
+// createNodesAndPolicies creates the Nodes, and policies that each have a key for every Node.
+func (c *cluster) createNodesAndPolicies(ctx context.Context, nodes []string, policies ...string) error {
+	if err := c.createNodes(ctx, nodes...); err != nil {
 		return err
 	}
 	return parallelize(ctx, setupWorkers, len(policies), func(ctx context.Context, i int) error {

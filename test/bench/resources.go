@@ -322,7 +322,7 @@ func (r *runner) newResourcesFixture(ctx context.Context, c *cluster, s resource
 	}
 
 	log.Printf("creating %d Nodes and %d resources", len(nodes), len(f.objects))
-	err := errors.Join(c.installCRD(ctx, schemalessCRD.YAML(), schemalessCRD.GVR()), c.installReport(ctx), c.createNodes(ctx, nodes...))
+	err := errors.Join(c.installCRD(ctx, schemalessCRD.YAML(), schemalessCRD.GVR()), c.createNodes(ctx, nodes...))
 	if err != nil {
 		return nil, err
 	}

@@ -10,21 +10,9 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 
 	"github.com/unstale/unstale/api/v1alpha1"
-	"github.com/unstale/unstale/deploy"
 )
 
 const reportName = "unstale"
-
-// installReport creates the SweepReport and unstale's CRDs.
-func (c *cluster) installReport(ctx context.Context) error {
-	if err := c.installCRD(ctx, deploy.RemovalCRD, v1alpha1.Removals); err != nil {
-		return err
-	}
-	if err := c.installCRD(ctx, deploy.SweepReportCRD, v1alpha1.SweepReports); err != nil {
-		return err
-	}
-	return c.createFromYAML(ctx, v1alpha1.SweepReports, deploy.SweepReport)
-}
 
 // getReport returns the status of the SweepReport.
 func (c *cluster) getReport(ctx context.Context) (*v1alpha1.SweepReportStatus, error) {

@@ -21,8 +21,8 @@ func (f *Fleet) writeLastSlice(ctx context.Context, agents []*instance) error {
 	index := (len(agents) - 1) / endpointsPerSlice
 	slice := &discoveryv1.EndpointSlice{AddressType: discoveryv1.AddressTypeIPv4}
 	slice.SetGroupVersionKind(discoveryv1.SchemeGroupVersion.WithKind("EndpointSlice"))
-	slice.Name = fmt.Sprintf("%s-%d", f.options.Service, index)
-	slice.Labels = map[string]string{discoveryv1.LabelServiceName: f.options.Service}
+	slice.Name = fmt.Sprintf("%s-%d", f.options.Service.Name, index)
+	slice.Labels = map[string]string{discoveryv1.LabelServiceName: f.options.Service.Name}
 	for _, inst := range agents[index*endpointsPerSlice:] {
 		slice.Endpoints = append(slice.Endpoints, discoveryv1.Endpoint{
 			Addresses:  []string{inst.ip},
@@ -34,7 +34,7 @@ func (f *Fleet) writeLastSlice(ctx context.Context, agents []*instance) error {
 	if err != nil {
 		return err
 	}
-	client := f.client.Resource(endpointSlices).Namespace(metav1.NamespaceDefault)
+	client := f.client.Resource(endpointSlices).Namespace(f.options.Service.Namespace)
 	_, err = client.Apply(ctx, slice.Name, &unstructured.Unstructured{Object: content}, metav1.ApplyOptions{FieldManager: "agentfleet"})
 	return err
 }

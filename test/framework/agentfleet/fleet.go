@@ -16,6 +16,7 @@ import (
 	"sync"
 
 	"go.uber.org/zap"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/rest"
 
@@ -31,7 +32,7 @@ const gossipPort = 7947
 
 // Options configures a Fleet.
 type Options struct {
-	// API is the client configuration of the agents and the Fleet. It needs administrator access.
+	// API is the Fleet's own client configuration, with which it writes EndpointSlices.
 	API *rest.Config
 	// Network carries the agents' gossip.
 	Network *memnet.Network
@@ -39,9 +40,9 @@ type Options struct {
 	Dir string
 	// Config holds top-level fields of that file. The Fleet sets apiVersion, kind, gossip and http.
 	Config map[string]any
-	// Service names a Service in the default namespace. The Fleet adds each agent to its EndpointSlices, and never
-	// removes one. If Service is empty, the agents join each other directly, and skip the majority check.
-	Service string
+	// Service is that of the agents. The Fleet adds each agent to its EndpointSlices, and never removes one. If Service is
+	// empty, the agents join each other directly, and skip the majority check.
+	Service types.NamespacedName
 }
 
 // Fleet is a set of agents, one per node. Its methods are safe for concurrent use, except that calls to Start must not
@@ -71,8 +72,8 @@ func New(options Options) (*Fleet, error) {
 		return nil, err
 	}
 	gossipConfig := map[string]any{"bindAddress": "127.0.0.1", "port": gossipPort, "insecure": true}
-	if options.Service != "" {
-		gossipConfig["service"] = map[string]any{"namespace": "default", "name": options.Service}
+	if options.Service.Name != "" {
+		gossipConfig["service"] = map[string]any{"namespace": options.Service.Namespace, "name": options.Service.Name}
 	}
 	config := map[string]any{
 		"apiVersion": "unstale.dev/v1alpha1",
@@ -89,10 +90,10 @@ func New(options Options) (*Fleet, error) {
 	return f, os.WriteFile(f.configFile, data, 0o600)
 }
 
-// Start starts the agent of a node, without waiting for it to become ready. The agent runs until Stop or Close, or
-// until ctx is done.
-func (f *Fleet) Start(ctx context.Context, node string) error {
-	conn, err := newAPIConnection(f.options.API, &f.stats)
+// Start starts the agent of a node with the given client configuration, without waiting for it to become ready. The agent runs
+// until Stop or Close, or until ctx is done.
+func (f *Fleet) Start(ctx context.Context, node string, api *rest.Config) error {
+	conn, err := newAPIConnection(api, &f.stats)
 	if err != nil {
 		return err
 	}
@@ -110,7 +111,7 @@ func (f *Fleet) Start(ctx context.Context, node string) error {
 			cfg.BindAddress = inst.ip
 			cfg.AdvertiseAddress = inst.ip
 			cfg.Transport = f.options.Network.Transport
-			if f.options.Service == "" {
+			if f.options.Service.Name == "" {
 				cfg.Peers = f.listPeers
 			}
 		},
@@ -119,7 +120,7 @@ func (f *Fleet) Start(ctx context.Context, node string) error {
 		return fmt.Errorf("start agent %s: %w", node, err)
 	}
 
-	if f.options.Service != "" {
+	if f.options.Service.Name != "" {
 		if err := f.writeLastSlice(ctx, append(f.listAgents(), inst)); err != nil {
 			return fmt.Errorf("add agent %s to an EndpointSlice: %w", node, err)
 		}

@@ -38,6 +38,15 @@ func impersonate(c *rest.Config, user string) *rest.Config {
 // like the one that a kubelet mounts.
 func (s *Server) Token(t testing.TB, namespace, serviceAccount string, pod *unstructured.Unstructured) *rest.Config {
 	t.Helper()
+	config, err := s.RequestToken(context.Background(), namespace, serviceAccount, pod)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return config
+}
+
+// RequestToken is Token for use outside of a test.
+func (s *Server) RequestToken(ctx context.Context, namespace, serviceAccount string, pod *unstructured.Unstructured) (*rest.Config, error) {
 	spec := map[string]any{}
 	if pod != nil {
 		spec["boundObjectRef"] = map[string]any{
@@ -55,15 +64,15 @@ func (s *Server) Token(t testing.TB, namespace, serviceAccount string, pod *unst
 	request.SetName(serviceAccount)
 
 	client := s.resource(serviceAccounts, namespace)
-	response, err := client.Create(context.Background(), request, metav1.CreateOptions{}, "token")
+	response, err := client.Create(ctx, request, metav1.CreateOptions{}, "token")
 	if err != nil {
-		t.Fatalf("create a token for %s: %v", serviceAccount, err)
+		return nil, fmt.Errorf("create a token for %s: %w", serviceAccount, err)
 	}
 
 	config := rest.AnonymousClientConfig(s.Config())
 	config.QPS = -1 // no client-side rate limit
 	config.BearerToken, _, _ = unstructured.NestedString(response.Object, "status", "token")
-	return config
+	return config, nil
 }
 
 // Grant grants the rules to the user cluster-wide, and waits until the rules take effect. The returned function revokes
