@@ -116,6 +116,8 @@ type UndoLog struct {
 	Save func(...UndoRecord) error
 	// History receives the records after the removal. While its Check fails, sweeps remove nothing.
 	History History
+	// Now dates the records. Sweeps set it to kube.Client.Timestamp. If it is nil, Write uses the local clock.
+	Now func() time.Time
 }
 
 // ForTarget returns a copy of u that adds the target's name to each log entry. The copy's Logger is never nil.
@@ -127,7 +129,11 @@ func (u UndoLog) ForTarget(name string) UndoLog {
 // Write preserves the undo records for one request, before the caller sends that request. It sets each record's type,
 // cluster UID and time, and logs the record. If u.Save is set, Write also passes the records to u.Save. The caller must
 // not send the request if Write returns an error. The receiver must come from ForTarget.
-func (u UndoLog) Write(now time.Time, reason verdict.Reason, records ...UndoRecord) error {
+func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
+	now := time.Now()
+	if u.Now != nil {
+		now = u.Now()
+	}
 	for i := range records {
 		records[i].TypeMeta = UndoRecordType
 		records[i].ClusterUID = u.ClusterUID

@@ -42,6 +42,7 @@ type Store struct {
 
 // NewStore returns a Store for a completed target.
 func NewStore(client *kube.Client, target status.Target, undo status.UndoLog, clk clock.PassiveClock) *Store {
+	undo.Now = client.Timestamp
 	return &Store{client: client, target: target, undo: undo.ForTarget(target.Name), clock: clk}
 }
 
@@ -184,7 +185,7 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 
 	log := s.undo.Logger.With(zap.String("namespace", resource.Namespace), zap.String("name", resource.Name))
 	records := s.undoRecords(batch.Items, entries)
-	if err := s.undo.Write(s.client.Timestamp(), batch.Reason, records...); err != nil {
+	if err := s.undo.Write(batch.Reason, records...); err != nil {
 		return nil, fmt.Errorf("nothing was removed from %s: %w", cache.ObjectName(resource.NamespacedName), err)
 	}
 

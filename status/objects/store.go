@@ -35,6 +35,7 @@ type Store struct {
 
 // NewStore returns a Store for a completed target.
 func NewStore(client *kube.Client, target status.Target, undo status.UndoLog) *Store {
+	undo.Now = client.Timestamp
 	return &Store{
 		client: client,
 		target: target,
@@ -155,7 +156,7 @@ func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Ite
 		records[0].Manifest, err = s.getManifest(ctx, ref)
 	}
 	if err == nil {
-		err = s.undo.Write(s.client.Timestamp(), batch.Reason, records...)
+		err = s.undo.Write(batch.Reason, records...)
 	}
 	if err != nil {
 		return false, fmt.Errorf("%s was not deleted: %w", ref, err)
