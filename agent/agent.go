@@ -269,7 +269,6 @@ func (a *Agent) buildComponents(cfg config.Gossip) {
 		Node:          a.opts.Node,
 		Cluster:       a.cluster,
 		GracePeriod:   func() time.Duration { return a.config.Load().GracePeriod.Duration },
-		Now:           func() time.Time { return a.client.Now().Server() },
 		Roster:        roster,
 		VerifyMembers: cfg.Service != nil,
 		HealthCheck:   a.checkHealth,
@@ -360,7 +359,6 @@ func (a *Agent) newCluster(label string, cfg config.Gossip) (*gossip.Cluster, er
 		Label:            label,
 		Role:             a.opts.Role,
 		Version:          a.opts.Version,
-		StartTime:        a.client.Now().Server(), // all agents must agree on its age
 		BindAddress:      bind,
 		AdvertiseAddress: advertise,
 		Port:             cfg.Port,

@@ -3,6 +3,7 @@ package gossip
 import (
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/netip"
 	"strings"
@@ -72,7 +73,8 @@ func (d delegate) NotifyLeave(n *memberlist.Node) {
 func (c *Cluster) toMember(node *memberlist.Node) *Member {
 	ip, _ := netip.AddrFromSlice(node.Addr)
 	metadata, err := decodeMetadata(node.Meta)
-	member := &Member{Name: node.Name, Address: netip.AddrPortFrom(ip.Unmap(), node.Port), Metadata: metadata}
+	age := max(time.Since(time.Unix(0, int64(min(metadata.Incarnation, math.MaxInt64)))), 0)
+	member := &Member{Name: node.Name, Address: netip.AddrPortFrom(ip.Unmap(), node.Port), StartTime: time.Now().Add(-age), Metadata: metadata}
 	if err != nil {
 		c.enqueueTask(func() {
 			if c.problems.allowLog("metadata") {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"time"
 )
 
 // Role determines which resources a member may write.
@@ -43,6 +44,9 @@ const (
 type Member struct {
 	Name    string // node name
 	Address netip.AddrPort
+	// StartTime is when the process started, by the local clock. It is never later than when the process was first seen, so that
+	// members whose clocks disagree still come to agree on which of them are old.
+	StartTime time.Time
 	Metadata
 }
 
@@ -56,7 +60,7 @@ type Metadata struct {
 	Windows  bool // whether the member runs on Windows, which has other kernel tables
 	// KeySet is the member's Keys.Hash, or 0 if it has no key file.
 	KeySet uint32
-	// Incarnation identifies the process by its start time, in Unix nanoseconds. See Config.StartTime.
+	// Incarnation identifies the process by its start time, in Unix nanoseconds on its own clock.
 	Incarnation uint64
 	Version     string // binary version, possibly truncated
 }

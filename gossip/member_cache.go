@@ -63,6 +63,9 @@ func (mc *memberCache) updateMember(m *Member) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
 	if i, ok := mc.searchLocked(m.Name); ok {
+		if previous := mc.alive[i]; previous.Incarnation == m.Incarnation {
+			m.StartTime = previous.StartTime
+		}
 		mc.alive[i] = m
 		for s := range mc.subscribers {
 			sleep.Wake(s.signals)

@@ -90,7 +90,7 @@ func selectCandidates(members []*gossip.Member, cutoff time.Time, roles ...gossi
 		switch {
 		case !m.Eligible || !slices.Contains(roles, m.Role):
 			continue
-		case startedAfter(m, cutoff):
+		case m.StartTime.After(cutoff):
 			recent = append(recent, m.Name)
 		default:
 			established = append(established, m.Name)
@@ -101,8 +101,6 @@ func selectCandidates(members []*gossip.Member, cutoff time.Time, roles ...gossi
 	}
 	return established
 }
-
-func startedAfter(m *gossip.Member, t time.Time) bool { return m.Incarnation > uint64(t.UnixNano()) }
 
 func namesOf(members []*gossip.Member) []string {
 	names := make([]string, len(members))

@@ -95,7 +95,7 @@ func TestElect(t *testing.T) {
 			// Pass the members in reverse, to show that the outcome follows their rank and not their order.
 			var members []*gossip.Member
 			for i, metadata := range slices.Backward(tc.members) {
-				members = append(members, &gossip.Member{Name: ranked[i], Metadata: metadata})
+				members = append(members, &gossip.Member{Name: ranked[i], StartTime: time.Unix(0, int64(metadata.Incarnation)), Metadata: metadata})
 			}
 			gotActive, gotPruner := elect(members, activeSetSize, cutoff)
 			framework.Equal(t, gotActive, tc.wantActive)

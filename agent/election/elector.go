@@ -30,9 +30,7 @@ type Options struct {
 	Cluster *gossip.Cluster
 	// GracePeriod returns how long a new owner waits before it removes anything. A reload can change it.
 	GracePeriod func() time.Duration
-	// Now returns the time by the clock of the members' start times.
-	Now    func() time.Time
-	Roster RosterFunc
+	Roster      RosterFunc
 	// VerifyMembers must be true if Roster sets Roster.Endpoints.
 	VerifyMembers bool
 	// HealthCheck returns an error if this agent cannot do an owner's work.
@@ -122,7 +120,7 @@ func (e *Elector) waitForState(ctx context.Context, condition func(*State) bool)
 // during shutdown.
 func (e *Elector) Ranking() (active, others []string) {
 	members := e.VerifiedMembers()
-	cutoff := e.opts.Now().Add(-e.minAge())
+	cutoff := time.Now().Add(-e.minAge())
 	active, _ = elect(members, activeSetSize, cutoff)
 
 	var eligible, ineligible []string
@@ -186,7 +184,7 @@ func (e *Elector) Run(ctx context.Context) {
 func (e *Elector) sync(ctx context.Context) time.Duration {
 	now := time.Now()
 	c := &e.checker
-	cutoff := e.opts.Now().Add(-e.minAge())
+	cutoff := now.Add(-e.minAge())
 	members := e.opts.Cluster.Members()
 	verified := c.takeCensus(members).verified
 
@@ -237,7 +235,7 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	e.publishState(state)
 
 	// In these cases, the next outcome can differ even without a membership change.
-	comesOfAge := func(m *gossip.Member) bool { return startedAfter(m, cutoff) && !startedAfter(m, cutoff.Add(idleTick)) }
+	comesOfAge := func(m *gossip.Member) bool { return m.StartTime.After(cutoff) && !m.StartTime.After(cutoff.Add(idleTick)) }
 	runsChecks := checked || !e.rankedSince.IsZero() || !eligible
 	if runsChecks || slices.ContainsFunc(members, comesOfAge) {
 		return busyTick

@@ -72,7 +72,7 @@ func TestUnverifiedMembersShareOneWarning(t *testing.T) {
 		}
 
 		core, logs := observer.New(zap.WarnLevel)
-		e := New(Options{Node: "node-4", Now: time.Now, Cluster: last, Logger: zap.New(core), Roster: func(context.Context) (Roster, error) {
+		e := New(Options{Node: "node-4", Cluster: last, Logger: zap.New(core), Roster: func(context.Context) (Roster, error) {
 			return Roster{Endpoints: sets.New(Endpoint{Node: "node-4", IP: "10.0.0.4"})}, nil
 		}})
 		framework.Equal(t, e.checker.loadRoster(t.Context()), nil)

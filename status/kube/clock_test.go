@@ -61,7 +61,7 @@ func TestServerClock(t *testing.T) {
 					t.Errorf("got the offset %s, want %s", now.Offset, tc.want)
 				}
 				framework.Equal(t, client.ServerTime().IsZero(), tc.isUnknown)
-				framework.Equal(t, client.Timestamp().Sub(time.Now()), now.Offset)
+				framework.Equal(t, time.Until(client.Timestamp()), now.Offset)
 			})
 		})
 	}

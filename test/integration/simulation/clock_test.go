@@ -97,3 +97,13 @@ func TestJumpOfServerClockEndsNoWait(t *testing.T) {
 		f.expect(f.hasNoEntries(deleted...), f.isReady)
 	})
 }
+
+// TestElectionWithWrongClock adds an agent whose clock is an hour ahead, so that its start lies in the others' future.
+func TestElectionWithWrongClock(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(2)
+		f.start(-time.Hour, "ahead")
+		f.consistently(5*time.Second, f.isOwnedBy(nodes...))
+		f.eventually(2*time.Minute, f.isReady, f.isOwnedBy(append(nodes, "ahead")...))
+	})
+}

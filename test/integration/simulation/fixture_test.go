@@ -238,7 +238,7 @@ func (f *fixture) startAgent(age time.Duration, node string) {
 		Log:        zap.New(logCore),
 		Gossip: func(cfg *gossip.Config) {
 			cfg.Transport = transport
-			cfg.StartTime = cfg.StartTime.Add(-age)
+			cfg.StartTime = time.Now().Add(-age)
 		},
 	}
 	if f.setOptions != nil {

@@ -106,7 +106,7 @@ var agentMutants = []mutant{
 	{"unverified members own nothing", simulation, "TestUnverifiedMembersDoNotInterruptOwners",
 		"agent/election/elector.go", "verified := c.takeCensus(members).verified", "verified := members"},
 	{"recently started agents own nothing", election, "TestElect",
-		"agent/election/active_set.go", "case startedAfter(m, cutoff):", "case false:"},
+		"agent/election/active_set.go", "case m.StartTime.After(cutoff):", "case false:"},
 	{"an agent that sees half is eligible", election, "TestMinority",
 		"agent/election/roster.go", "2*len(missing) > len(r.Expected)", "2*len(missing) >= len(r.Expected)"},
 	{"an agent without its static peers is not eligible", simulation, "TestIsolatedAgentRemovesNothing/new_agent",
