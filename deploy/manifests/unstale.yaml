@@ -422,7 +422,7 @@ spec:
       dyn(oldObject[?"status"][?"nodes"].orValue([]))
   - name: new0Keys
     expression: >-
-      variables.new0.map(v, "%x".format(["%s".format([v])])).join("&")
+      (variables.new0.map(v, "%x-".format([dyn(v)])) + [""]).join("&")
   - name: new0Middle
     expression: variables.new0Keys.indexOf("&", variables.new0Keys.size() / 2)
   - name: new0Index1
@@ -456,14 +456,16 @@ spec:
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
-  # The index makes the check of a list linear, but the comparison decides, because different items can share a key. The slow
-  # search serves for a list that cannot be indexed.
+  # The index makes the check of a list linear: the new list must be the old one without the items of some nodes. The slow search
+  # serves for a list that cannot be indexed.
   - expression: >-
       variables.new0 == null && variables.old0 == null ||
       type(variables.new0) == map &&
         variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) ||
       type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (
-        variables.old0.filter(v, "%x".format(["%s".format([v])]) in variables.new0Index1 || "%x".format(["%s".format([v])]) in variables.new0Index2) == variables.new0 ||
+        variables.old0.filter(v,
+          "%x-".format([dyn(v)]) in variables.new0Index1 ||
+          "%x-".format([dyn(v)]) in variables.new0Index2) == variables.new0 ||
         variables.new0.all(v, v in variables.old0))
     message: "entries in status.nodes may only be removed, not added or changed"
     reason: Forbidden
@@ -518,7 +520,7 @@ spec:
       dyn(oldObject[?"metadata"][?"annotations"].orValue([]))
   - name: new0Keys
     expression: >-
-      variables.new0.map(v, "%x".format(["%s".format([v])])).join("&")
+      (variables.new0.map(v, "%x-".format([dyn(v)])) + [""]).join("&")
   - name: new0Middle
     expression: variables.new0Keys.indexOf("&", variables.new0Keys.size() / 2)
   - name: new0Index1
@@ -546,14 +548,16 @@ spec:
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
-  # The index makes the check of a list linear, but the comparison decides, because different items can share a key. The slow
-  # search serves for a list that cannot be indexed.
+  # The index makes the check of a list linear: the new list must be the old one without the items of some nodes. The slow search
+  # serves for a list that cannot be indexed.
   - expression: >-
       variables.new0 == null && variables.old0 == null ||
       type(variables.new0) == map &&
         variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) ||
       type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (
-        variables.old0.filter(v, "%x".format(["%s".format([v])]) in variables.new0Index1 || "%x".format(["%s".format([v])]) in variables.new0Index2) == variables.new0 ||
+        variables.old0.filter(v,
+          "%x-".format([dyn(v)]) in variables.new0Index1 ||
+          "%x-".format([dyn(v)]) in variables.new0Index2) == variables.new0 ||
         variables.new0.all(v, v in variables.old0))
     message: "entries in metadata.annotations may only be removed, not added or changed"
     reason: Forbidden
@@ -609,7 +613,7 @@ spec:
       dyn(oldObject[?"status"][?"nodes"].orValue([]))
   - name: new0Keys
     expression: >-
-      variables.new0.map(v, "%x".format(["%s".format([v])])).join("&")
+      (variables.new0.map(v, "%x-".format([dyn(v)])) + [""]).join("&")
   - name: new0Middle
     expression: variables.new0Keys.indexOf("&", variables.new0Keys.size() / 2)
   - name: new0Index1
@@ -643,14 +647,16 @@ spec:
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
-  # The index makes the check of a list linear, but the comparison decides, because different items can share a key. The slow
-  # search serves for a list that cannot be indexed.
+  # The index makes the check of a list linear: the new list must be the old one without the items of some nodes. The slow search
+  # serves for a list that cannot be indexed.
   - expression: >-
       variables.new0 == null && variables.old0 == null ||
       type(variables.new0) == map &&
         variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) ||
       type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (
-        variables.old0.filter(v, "%x".format(["%s".format([v])]) in variables.new0Index1 || "%x".format(["%s".format([v])]) in variables.new0Index2) == variables.new0 ||
+        variables.old0.filter(v,
+          "%x-".format([dyn(v)]) in variables.new0Index1 ||
+          "%x-".format([dyn(v)]) in variables.new0Index2) == variables.new0 ||
         variables.new0.all(v, v in variables.old0))
     message: "entries in status.nodes may only be removed, not added or changed"
     reason: Forbidden
@@ -705,7 +711,7 @@ spec:
       dyn(oldObject[?"status"][?"nodes"].orValue([]))
   - name: new0Keys
     expression: >-
-      variables.new0.map(v, "%x".format(["%s".format([v])])).join("&")
+      (variables.new0.map(v, "%x-".format([dyn(v)])) + [""]).join("&")
   - name: new0Middle
     expression: variables.new0Keys.indexOf("&", variables.new0Keys.size() / 2)
   - name: new0Index1
@@ -739,14 +745,16 @@ spec:
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
-  # The index makes the check of a list linear, but the comparison decides, because different items can share a key. The slow
-  # search serves for a list that cannot be indexed.
+  # The index makes the check of a list linear: the new list must be the old one without the items of some nodes. The slow search
+  # serves for a list that cannot be indexed.
   - expression: >-
       variables.new0 == null && variables.old0 == null ||
       type(variables.new0) == map &&
         variables.new0.all(k, k in variables.old0 && variables.new0[k] == variables.old0[k]) ||
       type(variables.new0) == list && variables.new0.size() <= variables.old0.size() && (
-        variables.old0.filter(v, "%x".format(["%s".format([v])]) in variables.new0Index1 || "%x".format(["%s".format([v])]) in variables.new0Index2) == variables.new0 ||
+        variables.old0.filter(v,
+          "%x-".format([dyn(v)]) in variables.new0Index1 ||
+          "%x-".format([dyn(v)]) in variables.new0Index2) == variables.new0 ||
         variables.new0.all(v, v in variables.old0))
     message: "entries in status.nodes may only be removed, not added or changed"
     reason: Forbidden

@@ -56,10 +56,10 @@ func TestPoliciesAtScale(t *testing.T) {
 			change: replace("/status/nodes/"+last+"/status", `"Failure"`),
 		},
 		"list": {
-			status: "items: [«{node: NODE, load: 0.5}, »]",
+			status: "items: [«{node: NODE, load: 0.5}, » {load: 1}]", // the last item names no node
 			remove: removeOps("/status/items/0"),
 			add:    add("/status/items/0", `{"node":"forged"}`),
-			change: replace("/status/items/0/load", "0.50000001"), // the index of a list rounds this away
+			change: replace("/status/items/0/load", "0.50000001"),
 		},
 		"list-with-each-node-twice": {
 			status: "items: [«{node: NODE, pod: a}, {node: NODE, pod: b}, »]",
@@ -78,6 +78,12 @@ func TestPoliciesAtScale(t *testing.T) {
 			remove: removeOps("/status/items/0"),
 			add:    add("/status/items/0", `{"node":"forged"}`),
 			change: replace("/status/items/0/message", `"forged"`),
+		},
+		"list-of-many-fractions": {
+			status: "items: [«{node: NODE, load: [" + strings.Repeat("0.5, ", 50) + "]}, »]",
+			remove: removeOps("/status/items/0"),
+			add:    add("/status/items/0", `{"node":"forged"}`),
+			change: replace("/status/items/0/load/0", "0.6"),
 		},
 		"finalizers": {
 			metadata: "finalizers: [«chart.test/on-NODE, »]",

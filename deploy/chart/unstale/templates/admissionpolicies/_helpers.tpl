@@ -45,30 +45,36 @@ dyn({{ .of }}{{ range .path }}[?{{ toJson . }}]{{ end }}{{ if .path }}.orValue({
 {{- end -}}
 
 {{/*
-unstale.cel.indexVariables takes the name of a variable that holds a list, and declares the variables NAMEIndex1 and NAMEIndex2.
-These maps together have the unstale.cel.indexKey of each item. Searching a list for each of its items takes quadratic time, which
-is too slow for thousands of nodes. The CEL of Kubernetes 1.30 has no macro that builds a map, so this joins the keys into the query
-of a URL, and parses that. It takes two halves, because Go limits a query to 10,000 keys, and CEL the cost of each expression.
+unstale.cel.indexVariables takes the .name of a variable that holds a list, and declares the variables NAMEIndex1 and NAMEIndex2.
+These maps together have the .key of each item v. Searching a list for each of its items takes quadratic time, which is too slow
+for thousands of nodes. The CEL of Kubernetes 1.30 has no macro that builds a map, so this joins the keys into the query of a URL,
+and parses that. It takes two halves, because Go limits a query to 10,000 keys, and CEL the cost of each expression. The final
+"&" ensures that there is one after the middle.
 */}}
 {{- define "unstale.cel.indexVariables" -}}
-{{- $keys := print "variables." . "Keys" -}}
-- name: {{ . }}Keys
+{{- $keys := print "variables." .name "Keys" -}}
+- name: {{ .name }}Keys
   expression: >-
-    variables.{{ . }}.map(v, {{ include "unstale.cel.indexKey" "v" }}).join("&")
-- name: {{ . }}Middle
+    (variables.{{ .name }}.map(v, {{ .key }}) + [""]).join("&")
+- name: {{ .name }}Middle
   expression: {{ $keys }}.indexOf("&", {{ $keys }}.size() / 2)
-- name: {{ . }}Index1
-  expression: url("/?" + {{ $keys }}.substring(0, variables.{{ . }}Middle)).getQuery()
-- name: {{ . }}Index2
-  expression: url("/?" + {{ $keys }}.substring(variables.{{ . }}Middle)).getQuery()
+- name: {{ .name }}Index1
+  expression: url("/?" + {{ $keys }}.substring(0, variables.{{ .name }}Middle)).getQuery()
+- name: {{ .name }}Index2
+  expression: url("/?" + {{ $keys }}.substring(variables.{{ .name }}Middle)).getQuery()
 {{- end -}}
 
 {{/*
-unstale.cel.indexKey takes a CEL expression for an item, and returns one for the item's text in hexadecimal, which needs no escaping
-in a URL. The text rounds fractions, so equal keys do not prove that two items are equal.
+unstale.cel.indexKey takes the nodeFields of a list's targets, and returns a CEL expression for their text in the item v. It is
+hexadecimal and never empty, as a URL needs it. An agent removes all items with the same key, or none of them.
 */}}
 {{- define "unstale.cel.indexKey" -}}
-"%x".format(["%s".format([{{ . }}])])
+{{- $values := list -}}
+{{- range uniq . -}}
+{{- $path := include "unstale.splitPath" . | fromJsonArray -}}
+{{- $values = append $values (include "unstale.cel.fieldOrDefault" (dict "of" "v" "path" $path "default" `""`)) -}}
+{{- end -}}
+"{{ repeat (len $values) "%x-" }}".format([{{ join ", " $values }}])
 {{- end -}}
 
 {{/*

@@ -37,8 +37,9 @@ nodes.yaml decides how a Node may be patched, and ../validation.yaml refuses to 
 {{- $_ := set $policies $id $policy }}
 {{- if not $target.reportOnly }}
 {{- range $path := $target.paths }}
-{{- $field := index $policy.fields $path.path | default (dict "selectors" list) }}
+{{- $field := index $policy.fields $path.path | default (dict "nodeFields" list "selectors" list) }}
 {{- $_ := set $policy.fields $path.path $field }}
+{{- $_ := set $field "nodeFields" (append $field.nodeFields ($path.nodeField | default "")) }}
 {{- if not $inStatus }}
 {{- $selector := include "unstale.cel.selectsEntry" (dict "target" $target "path" $path "reservedNames" $reservedNames) }}
 {{- $_ := set $field "selectors" (append $field.selectors $selector) }}
@@ -91,7 +92,8 @@ spec:
   - name: old{{ $i }}
     expression: >-
       {{ include "unstale.cel.fieldOrDefault" (dict "of" "oldObject" "path" $elements "default" "[]") }}
-  {{- include "unstale.cel.indexVariables" (print "new" $i) | nindent 2 }}
+  {{- $key := include "unstale.cel.indexKey" (index $policy.fields $path).nodeFields }}
+  {{- include "unstale.cel.indexVariables" (dict "name" (print "new" $i) "key" $key) | nindent 2 }}
   {{- end }}
   # The object, its metadata, and every other parent of those paths.
   {{- range $i, $parent := $parents }}
@@ -110,10 +112,10 @@ spec:
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
   # A path or a parent can be null, because that is how Go encodes a nil list or map, and some CRDs keep it.
-  # The index makes the check of a list linear, but the comparison decides, because different items can share a key. The slow
-  # search serves for a list that cannot be indexed.
-  {{- $key := include "unstale.cel.indexKey" "v" }}
+  # The index makes the check of a list linear: the new list must be the old one without the items of some nodes. The slow search
+  # serves for a list that cannot be indexed.
   {{- range $i, $path := $paths }}
+  {{- $key := include "unstale.cel.indexKey" (index $policy.fields $path).nodeFields }}
   {{- $old := print "variables.old" $i }}
   {{- $new := print "variables.new" $i }}
   - expression: >-
@@ -121,7 +123,9 @@ spec:
       type({{ $new }}) == map &&
         {{ $new }}.all(k, k in {{ $old }} && {{ $new }}[k] == {{ $old }}[k]) ||
       type({{ $new }}) == list && {{ $new }}.size() <= {{ $old }}.size() && (
-        {{ $old }}.filter(v, {{ $key }} in {{ $new }}Index1 || {{ $key }} in {{ $new }}Index2) == {{ $new }} ||
+        {{ $old }}.filter(v,
+          {{ $key }} in {{ $new }}Index1 ||
+          {{ $key }} in {{ $new }}Index2) == {{ $new }} ||
         {{ $new }}.all(v, v in {{ $old }}))
     message: {{ printf "entries in %s may only be removed, not added or changed" $path | quote }}
     reason: Forbidden
