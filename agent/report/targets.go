@@ -141,9 +141,12 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 	for i := range s.Targets {
 		target := &s.Targets[i]
 		var sum v1alpha1.Result
+		cause := "no owner sweeps some or all of this target"
 		for _, row := range target.Owners {
 			if isCurrent(&row, in) {
 				sum.Merge(&row.Result)
+			} else {
+				cause = "the owner on " + row.Name + " has stopped reporting; check its log"
 			}
 		}
 		sum.Mode = cmp.Or(sum.Mode, target.Mode)
@@ -164,7 +167,7 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 		switch {
 		case sum.State.Health() == v1alpha1.Degraded:
 		case hadAgents && in.age(*target.IncompleteSince) >= timeout:
-			sum.AddMessage(v1alpha1.NotSwept, "no owner sweeps some or all of this target")
+			sum.AddMessage(v1alpha1.NotSwept, cause)
 		case hadAgents && target.State.Health() != v1alpha1.Unknown:
 			continue
 		default:

@@ -36,7 +36,7 @@ var stateHelp = HelpSection{
 		{
 			Name:    "NotSwept",
 			Meaning: "Some of the target has gone unswept for longer than a change of owner takes, or Ready Nodes have no agent to scrub their kernel tables.",
-			Advice:  "Check that the agents' pods are ready, that all have the same configuration and, for node recovery, that a pruner is running.",
+			Advice:  "If the message names an owner, read its log. Otherwise, check that the agents' pods are ready, that all have the same configuration and, for node recovery, that a pruner is running.",
 		},
 		{
 			Name:    "TooManyStale",

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // TestFailoverOnAPIErrors verifies that an owner gives up its widgets while all of its requests fail, and takes them
@@ -143,6 +144,7 @@ func TestSilentOwner(t *testing.T) {
 		}
 		f.addStaleEntries("deleted")
 		f.eventually(5*time.Minute, f.hasState(v1alpha1.NotSwept))
+		framework.Equal(f.T, f.report.Status.Targets[0].Message, "the owner on "+silent+" has stopped reporting; check its log")
 		f.inject = nil
 		f.eventually(time.Minute, f.isReady, f.hasNoEntries("deleted"))
 	})
