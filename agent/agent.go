@@ -299,7 +299,8 @@ func (a *Agent) buildComponents(cfg config.Gossip) {
 			a.recorder.RecordCleared(cleared)
 			a.reporter.AddRemoved(cleared.Target, cleared.Removed())
 		},
-		Undo: a.undoLog(),
+		Undo:   a.undoLog(),
+		Logger: a.log.Named("selfcleanup"),
 	})
 
 	a.metrics.RegisterSources(telemetry.Sources{

@@ -115,13 +115,16 @@ func (a *Agent) shutdown(stages *shutdownStages) error {
 	var clearErr error
 	if cfg := a.config.Load(); cfg.isApplied() {
 		end := time.Now().Add(selfcleanup.ClearTimeout + 3*stepTimeout) // the last steps get what the others leave unused
-		flush := func(ctx context.Context) error { return a.reporter.Flush(ctx, tracker) }
-		_ = a.runStep("publish deleted Nodes", stepTimeout, flush) // before a successor takes over
+		if tracker != nil {
+			_ = a.runStep("publish deleted Nodes", stepTimeout, func(ctx context.Context) error {
+				return a.reporter.PublishDeletedNodes(ctx, tracker)
+			})
+		}
 		clearErr = a.runStep("clear own entries", selfcleanup.ClearTimeout, func(ctx context.Context) error {
 			return a.cleanup.ClearSelf(ctx, cfg.Report.Name != "")
 		})
 		_ = a.runStep("serve other agents", time.Until(end)-stepTimeout, a.cleanup.WaitUntilQuiet)
-		_ = a.runStep("publish removals", time.Until(end), flush)
+		_ = a.runStep("publish removals", time.Until(end), a.reporter.PublishRemovals)
 	}
 
 	_ = a.runStep("stop reporting", stepTimeout, stages.reporting.stop)

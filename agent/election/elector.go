@@ -235,7 +235,9 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	e.publishState(state)
 
 	// In these cases, the next outcome can differ even without a membership change.
-	comesOfAge := func(m *gossip.Member) bool { return m.StartTime.After(cutoff) && !m.StartTime.After(cutoff.Add(idleTick)) }
+	comesOfAge := func(m *gossip.Member) bool {
+		return m.StartTime.After(cutoff) && !m.StartTime.After(cutoff.Add(idleTick))
+	}
 	runsChecks := checked || !e.rankedSince.IsZero() || !eligible
 	if runsChecks || slices.ContainsFunc(members, comesOfAge) {
 		return busyTick

@@ -74,8 +74,10 @@ type Options struct {
 type Reporter struct {
 	opts Options
 	wake chan struct{}
-	// writing serializes updates, so that a concurrent sync neither adds a cleared key back nor counts a removal twice.
-	writing        *semaphore.Weighted
+	// writing serializes updates, so that a cleared key is not added back by a concurrent sync.
+	writing *semaphore.Weighted
+	// counting serializes the updates that add removals, so that none is counted twice.
+	counting       *semaphore.Weighted
 	lastInMajority time.Time     // used only by Run
 	unserved       unservedNodes // used only by Run
 
@@ -95,12 +97,13 @@ type Reporter struct {
 // New returns a Reporter. Call Run to start it.
 func New(opts Options) *Reporter {
 	return &Reporter{
-		opts:    opts,
-		wake:    make(chan struct{}, 1),
-		writing: semaphore.NewWeighted(1),
-		results: map[string]v1alpha1.Result{},
-		removed: map[string]int64{},
-		stopped: map[string]stopRequest{},
+		opts:     opts,
+		wake:     make(chan struct{}, 1),
+		writing:  semaphore.NewWeighted(1),
+		counting: semaphore.NewWeighted(1),
+		results:  map[string]v1alpha1.Result{},
+		removed:  map[string]int64{},
+		stopped:  map[string]stopRequest{},
 	}
 }
 
@@ -282,7 +285,7 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 		}
 	}
 
-	err = r.updateReport(ctx, in.Name, func(report *v1alpha1.SweepReport) {
+	err = r.updateReportWithRemovals(ctx, in.Name, func(report *v1alpha1.SweepReport) {
 		// An agent gives up its roles before its key is cleared. With an earlier state, it could overwrite NoAgents.
 		in.state = r.opts.Elector.State()
 		in.isOwner = in.isOwner && in.state.IsActive
@@ -339,23 +342,31 @@ func mergeDeletedNodes(s *v1alpha1.SweepReportStatus, tracker *liveness.Tracker)
 	s.DeletedNodes = tracker.DeletedNodes()
 }
 
-// Flush adds the pending removals, and the deleted Nodes of tracker unless that is nil, to the report at once. It is for a stopping
-// agent, which may be the only one that knows them. It sends no request if the report had them all at the last update.
-func (r *Reporter) Flush(ctx context.Context, tracker *liveness.Tracker) error {
+// PublishDeletedNodes adds the tracker's deleted Nodes to the report at once. It is for a stopping agent, which may be the
+// only one that has seen the latest. It sends no request if the report had them all at the last update.
+func (r *Reporter) PublishDeletedNodes(ctx context.Context, tracker *liveness.Tracker) error {
 	r.mu.Lock()
-	published, hasRemovals := statusOf(r.latest).DeletedNodes, len(r.removed) > 0
+	published := statusOf(r.latest).DeletedNodes
 	r.mu.Unlock()
 
 	name := r.opts.Settings().Name
-	hasDeletions := tracker != nil && !equality.Semantic.DeepEqual(tracker.DeletedNodes(), published)
-	if name == "" || (!hasRemovals && !hasDeletions) {
+	if name == "" || equality.Semantic.DeepEqual(tracker.DeletedNodes(), published) {
 		return nil
 	}
-	return r.updateReport(ctx, name, func(report *v1alpha1.SweepReport) {
-		if tracker != nil {
-			mergeDeletedNodes(&report.Status, tracker)
-		}
-	})
+	return r.updateReport(ctx, name, func(report *v1alpha1.SweepReport) { mergeDeletedNodes(&report.Status, tracker) })
+}
+
+// PublishRemovals adds the pending removals to the report at once, if there are any. It is for a stopping agent.
+func (r *Reporter) PublishRemovals(ctx context.Context) error {
+	r.mu.Lock()
+	hasRemovals := len(r.removed) > 0
+	r.mu.Unlock()
+
+	name := r.opts.Settings().Name
+	if name == "" || !hasRemovals {
+		return nil
+	}
+	return r.updateReportWithRemovals(ctx, name, func(*v1alpha1.SweepReport) {})
 }
 
 // isReporter reports whether this agent sends the report's heartbeat. The owner of the report always does. While there is
@@ -368,18 +379,18 @@ func (r *Reporter) isReporter(s *v1alpha1.SweepReportStatus, in *syncInput) bool
 	return in.state.IsFallbackReporter && !hasOtherReporter
 }
 
-// updateReport patches the changes that mutate makes to the current report, and adds the pending removals to it. It calls mutate
-// again after a conflict.
-func (r *Reporter) updateReport(ctx context.Context, name string, mutate func(*v1alpha1.SweepReport)) error {
-	if err := r.writing.Acquire(ctx, 1); err != nil {
+// updateReportWithRemovals is like updateReport, but also adds the pending removals. It needs a generous deadline: if that ends
+// a write which is then applied, the next write counts them again.
+func (r *Reporter) updateReportWithRemovals(ctx context.Context, name string, mutate func(*v1alpha1.SweepReport)) error {
+	if err := r.counting.Acquire(ctx, 1); err != nil {
 		return err
 	}
-	defer r.writing.Release(1)
+	defer r.counting.Release(1)
 
 	r.mu.Lock()
 	removed := maps.Clone(r.removed)
 	r.mu.Unlock()
-	report, err := r.opts.Client.UpdateReportStatus(ctx, name, func(report *v1alpha1.SweepReport) {
+	err := r.updateReport(ctx, name, func(report *v1alpha1.SweepReport) {
 		mutate(report)
 		addRemovals(&report.Status, removed, r.opts.Client.Timestamp())
 	})
@@ -395,6 +406,23 @@ func (r *Reporter) updateReport(ctx context.Context, name string, mutate func(*v
 			delete(r.removed, target)
 		}
 	}
+	return nil
+}
+
+// updateReport patches the changes that mutate makes to the current report. It calls mutate again after a conflict.
+func (r *Reporter) updateReport(ctx context.Context, name string, mutate func(*v1alpha1.SweepReport)) error {
+	if err := r.writing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer r.writing.Release(1)
+
+	report, err := r.opts.Client.UpdateReportStatus(ctx, name, mutate)
+	if err != nil {
+		return err
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	now := time.Now()
 	r.latest = report
 	r.updatedAt = now

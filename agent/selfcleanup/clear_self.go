@@ -16,8 +16,8 @@ import (
 	"slices"
 	"time"
 
+	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/wait"
 
@@ -39,7 +39,7 @@ const (
 	// ClearTimeout is the time to allow for ClearSelf, 44 seconds. It leaves some for the successor of a target's owner, and
 	// the last ownerTimeout for the agent itself.
 	ClearTimeout = targetTimeout + 3*ownerTimeout
-	// startupDenial is how long an API server that has just come back may deny requests, until it has loaded its roles.
+	// startupDenial is how long an API server that has just come back may reject requests, as it does until it has loaded its roles.
 	startupDenial = 3 * batchInterval
 )
 
@@ -89,6 +89,7 @@ type Options struct {
 	// OnRemoved receives the entries that this agent has cleared from a target.
 	OnRemoved func(*status.TargetReport)
 	Undo      status.UndoLog
+	Logger    *zap.Logger
 }
 
 // IsRunning reports whether a member responds and has not started to clear its entries.
@@ -171,8 +172,11 @@ func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []s
 		case ctx.Err() != nil:
 			err = cmp.Or(outageErr, err) // the cause says more than the timeout
 		case errors.Is(err, errUnavailable) || errors.Is(err, context.DeadlineExceeded):
+			s.logOutage.Do(func() {
+				s.opts.Logger.Warn("failed to clear this node's entries; retrying until the timeout", zap.Error(err))
+			})
 			retry, outageErr, deniedSince = true, err, time.Time{}
-		case apierrors.IsForbidden(err) || apierrors.IsUnauthorized(err):
+		default:
 			deniedSince = cmp.Or(deniedSince, time.Now())
 			retry = outageErr != nil && time.Since(deniedSince) < startupDenial
 		}

@@ -40,8 +40,9 @@ var (
 
 // Service sends and serves cleanup requests. It is safe for concurrent use.
 type Service struct {
-	opts     Options
-	stopping atomic.Bool
+	opts      Options
+	stopping  atomic.Bool
+	logOutage sync.Once
 	// queue holds the names of the targets with pending requests, including reportTarget.
 	queue workqueue.TypedInterface[string]
 

@@ -80,6 +80,8 @@ type fault struct {
 	err error
 	// loseResponse breaks the connection after the request has taken effect.
 	loseResponse bool
+	// responseDelay postpones the response after the request has taken effect.
+	responseDelay time.Duration
 }
 
 // apiServer is a fake API server for Nodes, their Leases, widgets, Removals, two EndpointSlices and one SweepReport.
@@ -329,6 +331,9 @@ func (c *connection) handle(r *http.Request, body []byte) (any, error) {
 		return s.watchNothing(r)
 	}
 	result, err := s.serve(req, body, injected)
+	if injected.responseDelay > 0 {
+		s.advance(injected.responseDelay)
+	}
 	if injected.loseResponse {
 		return nil, errLost
 	}

@@ -529,6 +529,20 @@ func TestShutdownPublishesRemovals(t *testing.T) {
 	}
 }
 
+// TestShutdownCountsRemovalsOnce has the SweepReport's patches take effect, but answers them too late for the first step of a shutdown.
+func TestShutdownCountsRemovalsOnce(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(1)
+		f.injectOn("patch sweepreports", fault{err: errRefused})
+		f.addStaleEntries("deleted")
+		f.eventually(2*gracePeriod, f.hasNoEntries("deleted"))
+
+		f.injectOn("patch sweepreports", fault{responseDelay: 1500 * time.Millisecond})
+		f.stopCleanly(nodes...)
+		f.expect(f.hasRemoved(len(f.widgets)))
+	})
+}
+
 // TestShutdownBeforeStartup stops an agent that has not reached the API server yet. It must clear nothing.
 func TestShutdownBeforeStartup(t *testing.T) {
 	runScenario(t, func(f *fixture) {
