@@ -107,6 +107,8 @@ var agentMutants = []mutant{
 		"agent/election/elector.go", "verified := c.takeCensus(members).verified", "verified := members"},
 	{"recently started agents own nothing", election, "TestElect",
 		"agent/election/active_set.go", "case m.StartTime.After(cutoff):", "case false:"},
+	{"an agent whose clock is ahead comes of age", simulation, "TestElectionWithWrongClock",
+		"gossip/delegates.go", "math.MaxInt64)))), 0)", "math.MaxInt64)))), math.MinInt64)"},
 	{"an agent that sees half is eligible", election, "TestMinority",
 		"agent/election/roster.go", "2*len(missing) > len(r.Expected)", "2*len(missing) >= len(r.Expected)"},
 	{"an agent without its static peers is not eligible", simulation, "TestIsolatedAgentRemovesNothing/new_agent",
@@ -136,7 +138,7 @@ var agentMutants = []mutant{
 	{"a stopping agent publishes deleted Nodes", simulation, "TestStoppingAgentPublishesDeletions",
 		"agent/shutdown.go", "tracker := a.tracker()", "tracker := a.tracker(); tracker = nil"},
 	{"a stopping agent publishes its removals", simulation, "TestShutdownPublishesRemovals",
-		"agent/shutdown.go", `_ = a.runStep("publish removals", time.Until(end), flush)`, ""},
+		"agent/shutdown.go", `_ = a.runStep("publish removals", time.Until(end), a.reporter.PublishRemovals)`, ""},
 
 	// The SweepReport and shutdown cleanup.
 	{"Ready waits for the agents that follow the first", simulation, "TestBlockedGossipPortIsNeverHealthy/two,_one_late",
