@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// rowRefreshInterval is how often an unchanged row is written with a new lastSweepTime.
+	// rowRefreshInterval is how far a row's lastSweepTime may lag before that alone causes a write.
 	rowRefreshInterval = 15 * time.Minute
 	// handOverTimeout is how long part of a target can be without an owner's row before the target is NotSwept.
 	handOverTimeout = 2 * time.Minute

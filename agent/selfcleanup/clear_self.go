@@ -153,7 +153,7 @@ func timeoutFor(target string) time.Duration {
 }
 
 // sendRequest repeats a request while this agent finds the API server down or busy, until ctx is done. An agent that is denied,
-// as in an uninstallation, gives up at once.
+// as in an uninstallation, gives up at once, unless the server has just come back.
 func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []string, patience time.Duration) error {
 	membersCtx, cancel := context.WithTimeout(ctx, deadline.Of(ClearTimeout-ownerTimeout))
 	defer cancel()

@@ -32,7 +32,7 @@ const (
 )
 
 var (
-	errNotRecent    = errors.New("the time of the request is too far from the recipient's clock")
+	errNotRecent    = errors.New("the time of the request is too far from the recipient's, by both clocks")
 	errUnavailable  = errors.New("the API server is down or busy")
 	errNotMember    = errors.New("the requester is not a member, or has restarted")
 	errNameConflict = errors.New("another agent claims this node's name, and the entries may be its own")

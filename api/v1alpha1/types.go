@@ -153,7 +153,7 @@ type Result struct {
 	// Upcoming lists the taints and deletions that node recovery is waiting to apply, soonest first. It holds at most 50, and none in Report mode.
 	// +listType=atomic
 	Upcoming []UpcomingAction `json:"upcoming,omitempty"`
-	// LastSweepTime is the time of the oldest sweep that the result covers. While the outcome does not change, the SweepReport updates it only every 15 minutes.
+	// LastSweepTime is the time of the oldest sweep that the result covers.
 	LastSweepTime metav1.Time `json:"lastSweepTime,omitzero"`
 	// SweptResources is the number of resources that the result covers. An objects target counts as one resource.
 	SweptResources int64 `json:"sweptResources,omitempty"`

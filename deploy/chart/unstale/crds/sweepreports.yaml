@@ -319,8 +319,7 @@ spec:
                       type: string
                     lastSweepTime:
                       description: LastSweepTime is the time of the oldest sweep that
-                        the result covers. While the outcome does not change, the
-                        SweepReport updates it only every 15 minutes.
+                        the result covers.
                       format: date-time
                       type: string
                     live:
@@ -362,8 +361,7 @@ spec:
                             type: string
                           lastSweepTime:
                             description: LastSweepTime is the time of the oldest sweep
-                              that the result covers. While the outcome does not change,
-                              the SweepReport updates it only every 15 minutes.
+                              that the result covers.
                             format: date-time
                             type: string
                           live:
