@@ -10,7 +10,6 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/agent/controller"
-	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
@@ -35,14 +34,11 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 		a.log.Error("failed to create the controller", zap.Error(err))
 		return
 	}
-	// A reload or an API server outage replaces the controller. Nodes that vanish meanwhile must count toward maxStale.
+	// Nodes that vanish while this agent is not watching must count toward maxStale.
 	if a.lastTracker != nil {
-		reported := a.readDeletedNodes(ctx, cfg.Report.Name)
-		if ctx.Err() != nil {
-			return // keep lastTracker, because a Tracker that has never run passes on no Nodes
-		}
-		ctrl.Tracker().Inherit(a.lastTracker, time.Now().Add(-sweep.HoldDuration), reported)
+		ctrl.Tracker().Inherit(a.lastTracker)
 	}
+	a.mergeReport(ctx, ctrl.Tracker(), cfg.Report.Name)
 	a.log.Info("started watching Nodes")
 	a.lastTracker = ctrl.Tracker()
 	a.controller.Store(ctrl)
@@ -81,20 +77,20 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 	a.log.Info("stopped watching Nodes")
 }
 
-// readDeletedNodes returns the deleted Nodes of a SweepReport, or nil if it is disabled or cannot be read in time. It does not
-// use the reporter's copy, which can lack the deletion that has made this agent take over.
-func (a *Agent) readDeletedNodes(ctx context.Context, reportName string) []v1alpha1.DeletedNode {
+// mergeReport passes the SweepReport to a Tracker that has not listed yet. It does not use the reporter's copy, which can lack the
+// deletion that has made this agent take over. If the read fails, the reporter makes up for it.
+func (a *Agent) mergeReport(ctx context.Context, tracker *liveness.Tracker, reportName string) {
 	if reportName == "" {
-		return nil
+		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 	defer cancel()
 	report, err := a.client.GetReport(ctx, reportName)
 	if err != nil {
-		a.log.Debug("failed to read the deleted Nodes of the SweepReport", zap.Error(err))
-		return nil
+		a.log.Debug("failed to read the Node history of the SweepReport", zap.Error(err))
+		return
 	}
-	return report.Status.DeletedNodes
+	tracker.Merge(&report.Status)
 }
 
 // tracker returns the controller's view of the Nodes, or nil unless this agent watches them.

@@ -116,8 +116,8 @@ func (a *Agent) shutdown(stages *shutdownStages) error {
 	if cfg := a.config.Load(); cfg.isApplied() {
 		end := time.Now().Add(selfcleanup.ClearTimeout + 3*stepTimeout) // the last steps get what the others leave unused
 		if tracker != nil {
-			_ = a.runStep("publish deleted Nodes", stepTimeout, func(ctx context.Context) error {
-				return a.reporter.PublishDeletedNodes(ctx, tracker)
+			_ = a.runStep("publish the Node history", stepTimeout, func(ctx context.Context) error {
+				return a.reporter.PublishNodes(ctx, tracker)
 			})
 		}
 		clearErr = a.runStep("clear own entries", selfcleanup.ClearTimeout, func(ctx context.Context) error {

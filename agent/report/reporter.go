@@ -2,9 +2,9 @@
 //
 // Each agent that owns part of a target writes its own row, which is an item of status.targets[].owners. The agent that
 // owns the report also writes the heartbeat and status.nodes, and drops the rows of former owners. Each agent that watches
-// Nodes adds to status.deletedNodes. All writes are level-triggered: an agent compares the desired status with the last one
-// it read, and patches the difference. The results of kernel tables reach the owner through gossip, because 5,000 nodes would
-// otherwise write constantly.
+// Nodes adds to status.deletedNodes and status.nodeHistory. All writes are level-triggered: an agent compares the desired status
+// with the last one it read, and patches the difference. The results of kernel tables reach the owner through gossip, because
+// 5,000 nodes would otherwise write constantly.
 package report
 
 import (
@@ -209,6 +209,7 @@ type syncInput struct {
 	previous  *v1alpha1.SweepReport           // the result of the last update; nil before the first one
 	running   sets.Set[string]                // members that have confirmed that their key may be added
 	absent    map[string]v1alpha1.State       // the result of findAbsentAgents, if this agent is the owner
+	tracker   *liveness.Tracker               // nil unless this agent watches Nodes
 	// missingTables holds the kernel tables that this node lacks.
 	missingTables sets.Set[string]
 }
@@ -262,6 +263,9 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	if in.Name == "" {
 		return false, nil
 	}
+	if state.WatchesNodes {
+		in.tracker = r.opts.Tracker()
+	}
 	isElected := state.IsActive || state.IsPruner
 	mayReport := r.isReporter(statusOf(in.previous), in) || state.IsFallbackReporter
 	in.isIdle = !isElected && !mayReport
@@ -289,6 +293,9 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 		// An agent gives up its roles before its key is cleared. With an earlier state, it could overwrite NoAgents.
 		in.state = r.opts.Elector.State()
 		in.isOwner = in.isOwner && in.state.IsActive
+		if in.tracker != nil {
+			in.tracker.Merge(&report.Status) // never the earlier copy, which can predate the tracker
+		}
 		r.applyStatus(report, in)
 	})
 	return err == nil, err
@@ -297,8 +304,10 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 // applyStatus sets the parts of the status that this agent's roles make it responsible for.
 func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	s := &report.Status
-	if tracker := r.opts.Tracker(); tracker != nil && in.state.WatchesNodes {
-		mergeDeletedNodes(s, tracker)
+	if in.tracker != nil {
+		s.DeletedNodes, s.NodeHistory = in.tracker.DeletedNodes(), in.tracker.NodeHistory()
+	} else if !liveness.HasUsableCount(s, in.now) {
+		s.NodeHistory = v1alpha1.NodeHistory{Drops: s.NodeHistory.Drops} // a new heartbeat must not make an old count look recent
 	}
 	if in.isIdle {
 		return // a standby may have a newer configuration, whose targets nobody sweeps yet
@@ -337,23 +346,23 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	}
 }
 
-func mergeDeletedNodes(s *v1alpha1.SweepReportStatus, tracker *liveness.Tracker) {
-	tracker.AddDeletedNodes(s.DeletedNodes)
-	s.DeletedNodes = tracker.DeletedNodes()
-}
-
-// PublishDeletedNodes adds the tracker's deleted Nodes to the report at once. It is for a stopping agent, which may be the
-// only one that has seen the latest. It sends no request if the report had them all at the last update.
-func (r *Reporter) PublishDeletedNodes(ctx context.Context, tracker *liveness.Tracker) error {
+// PublishNodes adds the tracker's deleted Nodes and their number to the report at once. It is for a stopping agent, which may be the
+// only one that has seen the latest changes. It sends no request if the report had them all at the last update.
+func (r *Reporter) PublishNodes(ctx context.Context, tracker *liveness.Tracker) error {
 	r.mu.Lock()
-	published := statusOf(r.latest).DeletedNodes
+	published := statusOf(r.latest)
 	r.mu.Unlock()
 
 	name := r.opts.Settings().Name
-	if name == "" || equality.Semantic.DeepEqual(tracker.DeletedNodes(), published) {
+	isPublished := equality.Semantic.DeepEqual(tracker.DeletedNodes(), published.DeletedNodes) &&
+		equality.Semantic.DeepEqual(tracker.NodeHistory(), published.NodeHistory)
+	if name == "" || isPublished {
 		return nil
 	}
-	return r.updateReport(ctx, name, func(report *v1alpha1.SweepReport) { mergeDeletedNodes(&report.Status, tracker) })
+	return r.updateReport(ctx, name, func(report *v1alpha1.SweepReport) {
+		tracker.Merge(&report.Status)
+		report.Status.DeletedNodes, report.Status.NodeHistory = tracker.DeletedNodes(), tracker.NodeHistory()
+	})
 }
 
 // PublishRemovals adds the pending removals to the report at once, if there are any. It is for a stopping agent.

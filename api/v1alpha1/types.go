@@ -73,6 +73,8 @@ type SweepReportStatus struct {
 	// DeletedNodes lists the most recently deleted Nodes, newest first, so that this knowledge outlives the agents that observed the deletions. A Node that registers again leaves the list.
 	// +listType=atomic
 	DeletedNodes []DeletedNode `json:"deletedNodes,omitempty"`
+	// NodeHistory holds the number of Nodes and its recent drops, so that any agent can notice a mass deletion, even if none has watched it.
+	NodeHistory NodeHistory `json:"nodeHistory,omitzero"`
 	// Recovery holds the state of node recovery, so that its limits still apply after another pruner takes over.
 	Recovery *RecoveryStatus `json:"recovery,omitempty"`
 }
@@ -198,12 +200,33 @@ type DeletedNode struct {
 	Hostname string `json:"hostname,omitempty"`
 	// DeletionTime is when an agent observed the deletion. A maxStale hold ends one hour later.
 	DeletionTime metav1.Time `json:"deletionTime,omitzero"`
-	// NodeCount is the number of Nodes just before the deletion. maxStale limits the drop from the last hour's largest number.
+	// NodeCount is the number of Nodes just before the deletion, if an agent that kept no nodeHistory has recorded it. It counts as a drop by one.
 	NodeCount int64 `json:"nodeCount,omitempty"`
 	// Held is true if a maxStale hold has started for the node, so that the next owner of a resource continues it.
 	Held bool `json:"held,omitempty"`
 	// ControlPlane is true if the Node had a control plane or etcd role label. Only a sweep that names such a node releases its locks.
 	ControlPlane bool `json:"controlPlane,omitempty"`
+}
+
+// NodeHistory describes how the number of Nodes has changed.
+type NodeHistory struct {
+	// Count is the number of Nodes that an agent has last seen.
+	Count int64 `json:"count,omitempty"`
+	// NewestTime is the latest creationTimestamp of a Node at the time of the count. Newer Nodes cannot make up for missing ones.
+	NewestTime metav1.Time `json:"newestTime,omitzero"`
+	// Drops lists the decreases of the number, oldest first. It holds up to three for each minute, and covers the 130 minutes before the newest.
+	// +listType=atomic
+	Drops []NodeDrop `json:"drops,omitempty"`
+}
+
+// NodeDrop is a decrease in the number of Nodes. maxStale limits how far To may be below the largest From in the hour up to it.
+type NodeDrop struct {
+	// DeletionTime is when an agent observed the decrease.
+	DeletionTime metav1.Time `json:"deletionTime,omitzero"`
+	// From is the number of Nodes before the decrease.
+	From int64 `json:"from"`
+	// To is the number of Nodes after it.
+	To int64 `json:"to"`
 }
 
 // RecoveryStatus is the persistent state of node recovery.

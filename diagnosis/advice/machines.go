@@ -174,7 +174,7 @@ func checkRenamedHost(f *facts) *stuck.Step {
 // registerOrStop never says to power off the machine of a deleted Node, which may be running under a new name, or as the control plane.
 //
 // For one Node, the restart comes first, because a pause does not keep Kubernetes from deleting its pods after about a minute. For several,
-// the pause does, because the last Node to return can miss the hold. The caller must add verdict.ReturnedNodeURL.
+// the pause does, because the repair can take longer than a hold. The caller must add verdict.ReturnedNodeURL.
 func registerOrStop(node string) string {
 	return "If one Node was deleted by mistake, restart its kubelet now. If several were, or you cannot do it at once, first pause the agents, " +
 		"and resume when all are back. " + verdict.CheckPodNetwork + " If the Node is meant to be gone, stop its pods on the machine of " + node +

@@ -74,7 +74,7 @@ func (a *AgentSource) Refresh(ctx context.Context) error {
 	a.reports, a.fresh = reports, nil
 	for _, report := range reports {
 		now := a.tracker.Now().Nearest(report.Status.LastHeartbeatTime.Time)
-		a.tracker.AddDeletedNodes(report.Status.DeletedNodes) // these remain true after the agents have stopped
+		a.tracker.AddDeletions(&report.Status) // these remain true after the agents have stopped
 		isFresh := report.Status.IsFresh(now)
 		if isFresh {
 			a.fresh = append(a.fresh, report)

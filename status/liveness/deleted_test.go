@@ -10,7 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"k8s.io/apimachinery/pkg/api/equality"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
@@ -34,7 +33,7 @@ func TestDeletedNodesAreBounded(t *testing.T) {
 		})
 	}
 	tracker := NewTracker(nil, nil)
-	tracker.AddDeletedNodes(newestFirst)
+	tracker.Merge(&v1alpha1.SweepReportStatus{DeletedNodes: newestFirst})
 
 	got := tracker.DeletedNodes()
 	if !slices.Equal(got, newestFirst[:len(got)]) {
@@ -54,24 +53,24 @@ func TestChurnDisplacesNoControlPlaneNode(t *testing.T) {
 		nodes = append(nodes, v1alpha1.DeletedNode{Name: fmt.Sprint("spot-", i), DeletionTime: metav1.NewTime(now)})
 	}
 	tracker := NewTracker(nil, nil)
-	tracker.AddDeletedNodes(nodes)
+	tracker.Merge(&v1alpha1.SweepReportStatus{DeletedNodes: nodes})
 	tracker.nodes.prune(now)
 
 	next := NewTracker(nil, nil)
-	next.AddDeletedNodes(tracker.DeletedNodes())
+	next.Merge(&v1alpha1.SweepReportStatus{DeletedNodes: tracker.DeletedNodes()})
 	if server, worker := next.Lookup("server"), next.Lookup("worker"); !server.WasControlPlane || worker.WasNode {
 		t.Errorf("got %+v and %+v, want only the server to be remembered", server, worker)
 	}
 }
 
-func TestAddDeletedNodesLimitsImplausibleTimes(t *testing.T) {
+func TestMergeLimitsImplausibleTimes(t *testing.T) {
 	tracker := NewTracker(nil, nil)
 	skewed := time.Now().Add(time.Minute)
-	tracker.AddDeletedNodes([]v1alpha1.DeletedNode{
+	tracker.Merge(&v1alpha1.SweepReportStatus{DeletedNodes: []v1alpha1.DeletedNode{
 		{Name: "next-year", DeletionTime: metav1.NewTime(time.Now().AddDate(1, 0, 0))},
 		{Name: "no-time"},
 		{Name: "skewed", DeletionTime: metav1.NewTime(skewed)},
-	})
+	}})
 	if got := tracker.DeletedNodes(); len(got) != 2 || tracker.Lookup("next-year").DeletionTime.After(time.Now()) {
 		t.Errorf("got %v, want skewed, and next-year with the current time", got)
 	}
@@ -97,10 +96,12 @@ func TestWrongClockMakesNoDeletionOlder(t *testing.T) {
 			applyList(writer, "deleted", "live")
 			applyList(writer, "live")
 			time.Sleep(age)
-			reader.AddDeletedNodes(writer.DeletedNodes())
-			writer.AddDeletedNodes(reader.DeletedNodes())
+			reader.Merge(reportOf(writer))
+			writer.Merge(reportOf(reader))
 
-			framework.Equal(t, reader.DeletedNodes(), writer.DeletedNodes())
+			framework.Equal(t, reportOf(reader), reportOf(writer))
+			drop, _ := reader.LastExcess(func(int, int) bool { return true })
+			framework.Equal(t, time.Since(drop.Time).Round(time.Minute), tc.wantAge)
 			framework.Equal(t, time.Since(writer.Lookup("deleted").DeletionTime), age)
 			framework.Equal(t, time.Since(reader.Lookup("deleted").DeletionTime).Round(time.Minute), tc.wantAge)
 		})
@@ -117,107 +118,39 @@ func newTrackerWithDate(t *testing.T, offset time.Duration) *Tracker {
 	return NewTracker(client, nil)
 }
 
-// TestFirstListTakesReportedDeletions has a Tracker inherit the Nodes a, b, c and d from one whose watch ended a minute ago. Its first
-// list lacks a and b. The report always has a valid record of a.
-func TestFirstListTakesReportedDeletions(t *testing.T) {
+// TestReportedDeletionOfInheritedNode has a Tracker inherit a Node from one whose watch ended a minute ago. Its first list lacks
+// that Node.
+func TestReportedDeletionOfInheritedNode(t *testing.T) {
 	const gap = time.Minute
 	for name, tc := range map[string]struct {
-		age       time.Duration // of the other record
-		node      string
-		nodeCount int64
-		wantTaken bool
+		age, wantAge time.Duration
+		isReplaced   bool // by a third Tracker, before the first list
 	}{
-		"all are reported":     {node: "b", age: time.Second, nodeCount: 19, wantTaken: true},
-		"one is missing":       {node: "other", age: time.Second, nodeCount: 19},
-		"just after the watch": {node: "b", age: gap - time.Second, nodeCount: 19, wantTaken: true},
-		"not after the watch":  {node: "b", age: gap, nodeCount: 19},
-		"rounded up":           {node: "b", age: -time.Second, nodeCount: 19, wantTaken: true},
-		"in the future":        {node: "b", age: -2 * time.Second, nodeCount: 19},
-		"without a Node count": {node: "b", age: time.Second},
+		"after the watch":              {age: gap - time.Second, wantAge: gap - time.Second},
+		"after the watch and a reload": {age: gap - time.Second, wantAge: gap - time.Second, isReplaced: true},
+		"during the watch":             {age: gap},
+		"in the future":                {age: -time.Hour},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				reported := []v1alpha1.DeletedNode{
-					{Name: "a", DeletionTime: metav1.NewTime(time.Now().Add(-10 * time.Second)), NodeCount: 20},
-					{Name: tc.node, DeletionTime: metav1.NewTime(time.Now().Add(-tc.age)), NodeCount: tc.nodeCount},
-				}
-				tracker := inheritNodes(time.Now().Add(-gap), reported, "a", "b", "c", "d")
-				applyList(tracker, "c", "d")
-
-				wantA, wantB, wantPeak := time.Now(), time.Now(), 4
-				if tc.wantTaken {
-					wantA, wantB, wantPeak = reported[0].DeletionTime.Time, time.Now().Add(-max(tc.age, 0)), 20
-				}
-				a, b := tracker.Lookup("a").DeletionTime, tracker.Lookup("b").DeletionTime
-				if drop, live := tracker.CountNodes(time.Time{}); !a.Equal(wantA) || !b.Equal(wantB) || drop+live != wantPeak {
-					t.Errorf("got the times %v and %v and the peak %d, want %v, %v and %d", a, b, drop+live, wantA, wantB, wantPeak)
-				}
-			})
-		})
-	}
-}
-
-// TestOnlyListsRevealDeletions verifies that Inherit takes nothing from the report but the time and count of what the first list lacks.
-func TestOnlyListsRevealDeletions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		earlier := metav1.NewTime(time.Now().Add(-time.Second))
-		tracker := inheritNodes(time.Now().Add(-time.Minute), []v1alpha1.DeletedNode{
-			{Name: "deleted", Hostname: "alias", DeletionTime: earlier, NodeCount: 3},
-			{Name: "returned", DeletionTime: earlier, NodeCount: 100},
-			{Name: "never-seen", DeletionTime: earlier, NodeCount: 100},
-		}, "deleted", "returned", "live")
-		applyList(tracker, "returned", "live")
-
-		want := []v1alpha1.DeletedNode{{Name: "deleted", DeletionTime: earlier, NodeCount: 3}}
-		if got := tracker.DeletedNodes(); !equality.Semantic.DeepEqual(got, want) {
-			t.Errorf("got %v, want %v", got, want)
-		}
-
-		applyList(tracker, "live")
-		if got := tracker.Lookup("returned").DeletionTime; !got.Equal(time.Now()) {
-			t.Errorf("got %v for a deletion that the second list has revealed, want the current time", got)
-		}
-	})
-}
-
-// TestGapEndsWithList replaces a Tracker again, as a reload can during its first list. A record from before that counts only if
-// the replaced Tracker has not seen the Node since.
-func TestGapEndsWithList(t *testing.T) {
-	for name, hasListed := range map[string]bool{"listed": true, "not listed": false} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				now := time.Now()
-				replaced := inheritNodes(now.Add(-time.Hour), nil, "deleted", "live")
-				if hasListed {
-					applyList(replaced, "deleted", "live")
-				}
-				replaced.downSince = now // as Run sets it
-
-				recorded := metav1.NewTime(now.Add(-time.Minute))
 				tracker := NewTracker(nil, nil)
-				tracker.Inherit(replaced, time.Time{}, []v1alpha1.DeletedNode{{Name: "deleted", DeletionTime: recorded, NodeCount: 2}})
-				applyList(tracker, "live")
-				if isTaken := tracker.Lookup("deleted").DeletionTime.Equal(recorded.Time); isTaken == hasListed {
-					t.Errorf("the record is taken: %t, want %t", isTaken, !hasListed)
+				applyList(tracker, "deleted", "returned")
+				tracker = successorOf(tracker)
+				time.Sleep(gap)
+				if tc.isReplaced {
+					tracker = successorOf(tracker)
 				}
+				at := metav1.NewTime(time.Now().Add(-tc.age))
+				report := &v1alpha1.SweepReportStatus{DeletedNodes: []v1alpha1.DeletedNode{
+					{Name: "deleted", DeletionTime: at}, {Name: "returned", DeletionTime: at},
+				}}
+				tracker.Merge(report)
+				applyList(tracker, "returned")
+				tracker.Merge(report)
+
+				framework.Equal(t, time.Since(tracker.Lookup("deleted").DeletionTime), tc.wantAge)
+				framework.Equal(t, tracker.Lookup("returned").Node, "returned")
 			})
 		})
 	}
-}
-
-// inheritNodes returns the successor of a Tracker that has watched the named Nodes until watchEnd.
-func inheritNodes(watchEnd time.Time, reported []v1alpha1.DeletedNode, names ...string) *Tracker {
-	previous, next := NewTracker(nil, nil), NewTracker(nil, nil)
-	applyList(previous, names...)
-	previous.downSince = watchEnd
-	next.Inherit(previous, time.Time{}, reported)
-	return next
-}
-
-func applyList(tracker *Tracker, names ...string) {
-	nodes := make([]metav1.PartialObjectMetadata, len(names))
-	for i, name := range names {
-		nodes[i].Name = name
-	}
-	tracker.replaceLocked(nodes)
 }

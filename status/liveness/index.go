@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
@@ -35,7 +34,7 @@ type record struct {
 	// deletionTime is by the local clock, which times the waits. timestamp is the same moment as the SweepReport has it.
 	deletionTime time.Time
 	timestamp    time.Time
-	nodeCount    int // just before the deletion; 0 if unknown
+	nodeCount    int64 // as reported, and only passed on
 	held         bool
 	skewed       bool
 }
@@ -47,13 +46,10 @@ type index struct {
 	byShort  map[string][]*record // by the short forms of each name
 	byPrefix map[string][]*record // by the first minPrefixLength characters of each name
 	live     int                  // number of live records
-	// aheadOfWatch holds the live Nodes that Tracker.refresh has added, until the watch or its next list reports them. A deletion
-	// leaves them out of its nodeCount, because they may be replacements that joined after it.
-	aheadOfWatch sets.Set[*record]
 }
 
 func newIndex() *index {
-	x := &index{records: map[string]*record{}, aheadOfWatch: sets.New[*record]()}
+	x := &index{records: map[string]*record{}}
 	x.rebuild()
 	return x
 }

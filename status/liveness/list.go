@@ -111,9 +111,6 @@ func (t *Tracker) refresh(ctx context.Context) error {
 		if r = t.nodes.add(node.Name, hostname); r.epoch <= startEpoch {
 			t.setNodeLocked(&node, true)
 			t.disputeLocked(node.Name)
-			if !isCached {
-				t.nodes.aheadOfWatch.Insert(r)
-			}
 		}
 	}
 	for name, r := range t.nodes.records {
@@ -224,8 +221,8 @@ func missedNodeError(name string) error {
 	return fmt.Errorf("the Node %s exists, but the watch has not reported it; if this persists, check whether a proxy filters Nodes", name)
 }
 
-// listNodes returns a consistent list of Nodes, reduced to their names, hostname labels and roles. It holds only one page of
-// their complete metadata at a time, which it passes to visit unless that is nil.
+// listNodes returns a consistent list of Nodes, reduced to their names, ages, hostname labels and roles. It holds only one page
+// of their complete metadata at a time, which it passes to visit unless that is nil.
 func listNodes(ctx context.Context, client *kube.Client, visit func(*metav1.PartialObjectMetadata)) (*metav1.PartialObjectMetadataList, error) {
 	list := &metav1.PartialObjectMetadataList{}
 	opts := metav1.ListOptions{Limit: nodePageSize}
@@ -244,7 +241,8 @@ func listNodes(ctx context.Context, client *kube.Client, visit func(*metav1.Part
 			if role := kube.ControlPlaneRole(node.Labels); role != "" {
 				labels[role] = node.Labels[role]
 			}
-			list.Items = append(list.Items, metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{Name: node.Name, Labels: labels}})
+			reduced := metav1.ObjectMeta{Name: node.Name, CreationTimestamp: node.CreationTimestamp, Labels: labels}
+			list.Items = append(list.Items, metav1.PartialObjectMetadata{ObjectMeta: reduced})
 		}
 
 		switch page.Continue {

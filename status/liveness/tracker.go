@@ -1,8 +1,8 @@
 // Package liveness determines whether a name identifies something that is alive: a Node, a gossip member, or an alias
 // of one of them.
 //
-// A Tracker caches Nodes, and remembers recent deletions. Lookup reads that cache, and Confirm checks it against the
-// API server before a removal.
+// A Tracker caches Nodes, and remembers recent deletions and the drops in their number.
+// Lookup reads that cache, and Confirm checks it against the API server before a removal.
 package liveness
 
 import (
@@ -18,7 +18,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/utils/clock"
 
-	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status/kube"
@@ -57,10 +56,9 @@ type Tracker struct {
 	// disputed holds the Nodes on which a list or a GET contradicted the cache, and of which the watch has said nothing since.
 	// The times are by the real clock.
 	disputed map[string]time.Time
-	// Until the first list, gapStart is when the inherited Nodes were last watched, and reportedInGap holds the deletions that
-	// others have reported since, by name.
-	gapStart      time.Time
-	reportedInGap map[string]v1alpha1.DeletedNode
+	history  history
+	// inheritedAsOf is when the inherited Nodes were last watched. It is zero after the first list.
+	inheritedAsOf time.Time
 
 	syncEpoch  uint64    // the epoch since which no event has been missed
 	gap        error     // why events may have been missed before syncEpoch
@@ -258,13 +256,11 @@ func (t *Tracker) setLocked(x *index, r *record, live bool) {
 	if r.live {
 		x.live--
 	}
-	x.aheadOfWatch.Delete(r)
 	*r = record{names: r.names, live: live, epoch: t.epoch, controlPlane: r.controlPlane}
 	if live {
 		x.live++
 	} else {
 		now := t.Now()
 		r.setObserved(now.Local, now)
-		r.nodeCount = x.live - x.aheadOfWatch.Len() + 1
 	}
 }

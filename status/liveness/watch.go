@@ -206,9 +206,9 @@ func (w *trackedWatch) Stop() {
 // reflectorStore implements cache.ReflectorStore.
 type reflectorStore struct{ tracker *Tracker }
 
-func (s reflectorStore) Add(obj any) error    { return s.tracker.applyEvent(obj, true) }
-func (s reflectorStore) Update(obj any) error { return s.tracker.applyEvent(obj, true) }
-func (s reflectorStore) Delete(obj any) error { return s.tracker.applyEvent(obj, false) }
+func (s reflectorStore) Add(obj any) error    { return s.tracker.applyEvent(obj, watch.Added) }
+func (s reflectorStore) Update(obj any) error { return s.tracker.applyEvent(obj, watch.Modified) }
+func (s reflectorStore) Delete(obj any) error { return s.tracker.applyEvent(obj, watch.Deleted) }
 func (s reflectorStore) Resync() error        { return nil }
 
 func (s reflectorStore) Replace(objs []any, _ string) error {
@@ -232,23 +232,24 @@ func (t *Tracker) replaceLocked(nodes []metav1.PartialObjectMetadata) {
 	clear(t.disputed)
 
 	listed := sets.New[string]()
-	for _, node := range nodes {
+	created := make([]time.Time, len(nodes))
+	for i, node := range nodes {
 		listed.Insert(node.Name)
-	}
-	// The order of the missed events is unknown. The deletions go first, so that replacements cannot hide a mass deletion.
-	var deleted []string
-	for name, r := range t.nodes.records {
-		if r.live && !listed.Has(name) {
-			deleted = append(deleted, name)
-		}
-	}
-	t.deleteMissedLocked(deleted)
-	for _, node := range nodes {
+		created[i] = node.CreationTimestamp.Time
 		t.setNodeLocked(&node, true)
 	}
+	missing := 0
+	for name, r := range t.nodes.records {
+		if r.live && !listed.Has(name) {
+			t.setLocked(t.nodes, r, false)
+			missing++
+		}
+	}
+	t.history.listed(created, missing, t.Now())
+	t.inheritedAsOf = time.Time{}
 }
 
-func (t *Tracker) applyEvent(obj any, live bool) error {
+func (t *Tracker) applyEvent(obj any, event watch.EventType) error {
 	node, ok := obj.(*metav1.PartialObjectMetadata)
 	if !ok {
 		return fmt.Errorf("unexpected object of type %T", obj)
@@ -260,11 +261,17 @@ func (t *Tracker) applyEvent(obj any, live bool) error {
 	if wasEmpty {
 		t.restartGracePeriodsLocked(errNoNodes)
 	}
-	if !live || wasEmpty {
+	if event == watch.Deleted || wasEmpty {
 		sleep.Wake(t.changed)
 	}
-	t.setNodeLocked(node, live)
+	t.setNodeLocked(node, event != watch.Deleted)
 	delete(t.disputed, node.Name)
+	switch event {
+	case watch.Added:
+		t.history.nodeAdded(node.CreationTimestamp.Time)
+	case watch.Deleted:
+		t.history.nodeDeleted(t.Now())
+	}
 	return nil
 }
 

@@ -297,7 +297,7 @@ func TestBacklogFitsRateLimit(t *testing.T) {
 			names := numbered(fmt.Sprint("gone-", i, "-%d"), keys)
 			store, key := fakeStore{}, types.NamespacedName{Name: "w"}
 			for _, name := range names {
-				f.tracker.AddDeletedNodes([]v1alpha1.DeletedNode{{Name: name + ".example", DeletionTime: metav1.Now()}})
+				f.reportDeletion(v1alpha1.DeletedNode{Name: name + ".example", DeletionTime: metav1.Now()})
 				store[key] = append(store[key], &status.Item{ID: name, Node: name, Object: &corev1.ObjectReference{Name: key.Name}, Paths: []string{""}})
 			}
 			reconciler := must(NewReconciler(f.client, f.tracker, f.target, f.opts))

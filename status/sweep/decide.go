@@ -143,7 +143,8 @@ type candidate struct {
 	found       time.Time         // when the item was first found stale
 	start       time.Time         // start of the grace period
 	gracePeriod time.Duration
-	holdEnd     time.Time // end of the maxStale hold, or zero if the item never had one
+	holdEnd     time.Time // end of a maxStale hold that lasts a whole HoldDuration, or zero if the item never had one
+	dropHoldEnd time.Time // end of the shorter hold after a drop that came before the item's own deletion
 	changed     bool      // the last reconcile found that the item was modified during its grace period
 	lastFailure time.Time // when a removal last failed, or zero if none has
 	// A series of restarts lasts from firstRestart to lastRestart. Since firstGap, only the watch has caused them. Each is
@@ -153,6 +154,8 @@ type candidate struct {
 }
 
 func (c *candidate) graceEnd() time.Time { return c.start.Add(c.gracePeriod) }
+
+func (c *candidate) heldUntil() time.Time { return latest(c.holdEnd, c.dropHoldEnd) }
 
 // observe records the current hash of the item and the current epoch of its node. It restarts the grace period if the
 // item was modified since the last call, or if the epoch has increased, which means that the node may have existed.
@@ -172,7 +175,7 @@ func (c *candidate) observe(hash [sha256.Size]byte, epoch uint64, now time.Time)
 // recordRestart notes why observe has restarted the grace period. gap is liveness.Observation.Gap.
 func (c *candidate) recordRestart(gap error, now time.Time) {
 	// A series ends if the item would have waited anyway, or had the time to be removed.
-	if now.Before(c.holdEnd) || now.Sub(c.lastRestart) > c.gracePeriod+kube.RequestTimeout {
+	if now.Before(c.heldUntil()) || now.Sub(c.lastRestart) > c.gracePeriod+kube.RequestTimeout {
 		c.firstRestart, c.firstGap = now, time.Time{}
 	}
 	c.lastRestart = now
@@ -192,7 +195,7 @@ func (c *candidate) recordRestart(gap error, now time.Time) {
 func (c *candidate) standstill(now time.Time) (status.State, string) {
 	persists := func(first time.Time) bool { return !first.IsZero() && c.start.Sub(first) >= c.gracePeriod }
 	switch {
-	case now.Before(c.holdEnd):
+	case now.Before(c.heldUntil()):
 	case persists(c.firstGap):
 		return status.Unavailable, c.restartCause
 	case persists(c.firstRestart) && c.firstGap.IsZero():
@@ -205,14 +208,14 @@ func (c *candidate) standstill(now time.Time) (status.State, string) {
 // decision that names the cause. The duration is zero if the item may be removed.
 func (c *candidate) remainingWait(now time.Time) (verdict.Decision, time.Duration) {
 	graceLeft := c.graceEnd().Sub(now)
-	holdLeft := c.holdEnd.Sub(now)
+	holdLeft := c.heldUntil().Sub(now)
 	switch {
 	case c.changed:
 		// retryDelay keeps the duration positive, so the reconcile that finds a modification never removes the item.
 		message := "the entry was modified, which restarted the grace period"
 		return verdict.Wait.Because(verdict.Modified, message), max(graceLeft, holdLeft, retryDelay)
 	case holdLeft > 0 && holdLeft > graceLeft:
-		message := "held by maxStale until " + c.holdEnd.UTC().Format(time.RFC3339)
+		message := "held by maxStale until " + c.heldUntil().UTC().Format(time.RFC3339)
 		return verdict.Wait.Because(verdict.GracePeriodActive, message), holdLeft
 	case graceLeft > 0:
 		message := "the grace period of " + c.gracePeriod.String() + " has not expired"

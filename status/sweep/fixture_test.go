@@ -73,6 +73,8 @@ type driver struct {
 	}
 	// start replaces the Tracker and the Reconciler, as a restart of the process would, and waits for the cache to sync.
 	start func()
+	// previous makes the next start of a virtualCluster a reload, whose Tracker inherits from this one.
+	previous *liveness.Tracker
 
 	tracker    *liveness.Tracker
 	reconciler *Reconciler

@@ -8,17 +8,18 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/liveness"
 )
 
 // A hold delays removals when too much looks stale at once, because the cause may be a mistake, such as Nodes that were
 // deleted while their machines still run. It starts when a target's maxStale is exceeded, either by the share of stale items
-// under one key, or by the share of Nodes that the cluster has lost within HoldDuration. An agent then waits until
-// HoldDuration after each Node's deletion or, if that time is unknown, after it first found the item stale. A Plan does not
-// wait. It lists the cause in OverLimit for the user to review, and leaves those items out if SkipOverLimit is set.
+// under one key, or by the share of Nodes that the cluster has lost within HoldDuration. An agent then waits for up to
+// HoldDuration. A Plan does not wait. It lists the cause in OverLimit for the user to review, and leaves those items out if
+// SkipOverLimit is set.
 
 const (
 	// HoldDuration is how long removals wait if maxStale is exceeded.
-	HoldDuration = time.Hour
+	HoldDuration = liveness.DropWindow
 	// minHeld is the smallest number of stale items or deleted Nodes that can exceed maxStale, so that deleting a few
 	// nodes of a small cluster causes no delay.
 	minHeld = 5
@@ -33,7 +34,7 @@ type HoldKind string
 const (
 	StaleShare  HoldKind = "StaleShare"  // too many of the items under one key are stale
 	NodeDrop    HoldKind = "NodeDrop"    // the cluster has lost too many Nodes within HoldDuration
-	EarlierHold HoldKind = "EarlierHold" // neither is true now, but a hold that one of them has started continues
+	EarlierHold HoldKind = "EarlierHold" // neither is known now, but an agent has started a hold that continues
 )
 
 // exceedsMaxStale reports whether at least minHeld items or Nodes are gone, and more than target.MaxStale percent.
@@ -54,10 +55,12 @@ func (s *snapshot) countForMaxStale(it *item, target *status.Target) {
 	}
 }
 
-// applyHold delays the removal of the stale items if their share, or the drop in the number of Nodes within
-// HoldDuration, exceeds maxStale. A hold ends HoldDuration after the Node was deleted or, if that time is unknown, after
-// the item was first found stale. A started hold continues even if the share drops. If the deletion time is known, it also
-// survives a reload or a change of owner.
+// applyHold delays the removal of the stale items if their share, or a drop in the number of Nodes, exceeds maxStale. No item
+// is held for more than HoldDuration after its Node was deleted or, if that time is unknown, after it was first found stale.
+//
+// An excess of stale items holds them all for that long, even if the share then falls. If the deletion time is known, the hold
+// also survives a reload or a change of owner. A drop does the same for the Nodes that were deleted until then. It holds the other
+// items for HoldDuration after the drop, because a mass deletion can go on while replacements join.
 //
 // It returns the cause if any item is held beyond its grace period, and otherwise "".
 func (r *run) applyHold(stale []*item) string {
@@ -65,38 +68,44 @@ func (r *run) applyHold(stale []*item) string {
 		return ""
 	}
 	now := r.now()
-	cause, _ := r.maxStaleExcess()
-	exceeded := cause != ""
-	// The items of a mass deletion can become stale only after replacements have joined, for example once their agents stop.
-	lastDrop := r.tracker.LastDrop(now.Add(-HoldDuration), func(drop, left int) bool { return exceedsMaxStale(&r.target, drop, left) })
+	excess := r.maxStaleExcess()
 
 	held := false
 	for _, it := range stale {
 		c := it.candidate
+		start := cmp.Or(it.observation.DeletionTime, c.found)
 		// Held does not say for which resource the hold started, so it counts only if the key had another owner then.
 		inherited := it.observation.Held && (it.observation.Skewed || !it.observation.DeletionTime.After(r.state.ownedSince))
-		wasInDrop := !it.observation.DeletionTime.IsZero() && !it.observation.DeletionTime.After(lastDrop)
 		isHeldAlready := inherited || now.Before(c.holdEnd)
-		if exceeded || wasInDrop || isHeldAlready {
-			start := it.observation.DeletionTime
-			if start.IsZero() {
-				start = c.found
-			}
+		switch {
+		case excess.kind == StaleShare || isHeldAlready || !start.After(excess.dropTime):
 			c.holdEnd = start.Add(HoldDuration)
+		case !excess.dropTime.IsZero():
+			c.dropHoldEnd = excess.dropTime.Add(HoldDuration)
 		}
-		held = held || c.holdEnd.After(latest(now, c.graceEnd()))
+		held = held || c.heldUntil().After(latest(now, c.graceEnd()))
 	}
 	if !held {
 		return ""
 	}
-	return cmp.Or(cause, fmt.Sprintf("a deletion of Nodes within the last hour exceeded maxStale: %d%%", r.target.MaxStale))
+	return cmp.Or(excess.cause, fmt.Sprintf("a deletion of Nodes within the last hour exceeded maxStale: %d%%", r.target.MaxStale))
 }
 
-// maxStaleExcess describes the share that exceeds maxStale now, or returns "" if none does.
-func (r *run) maxStaleExcess() (cause string, kind HoldKind) {
+// excess describes what exceeds maxStale. It is zero if nothing does.
+type excess struct {
+	kind  HoldKind // StaleShare if both do
+	cause string
+	// dropTime is when the number of Nodes last dropped too far, or zero unless that was within HoldDuration.
+	dropTime time.Time
+}
+
+func (r *run) maxStaleExcess() excess {
 	staleItems, liveItems := r.snapshot.stale, r.snapshot.live
-	lostNodes, liveNodes := r.tracker.CountNodes(r.now().Add(-HoldDuration))
-	var share string
+	drop, hasDropped := r.tracker.LastExcess(func(lost, left int) bool { return exceedsMaxStale(&r.target, lost, left) })
+	var (
+		kind  HoldKind
+		share string
+	)
 	switch {
 	case exceedsMaxStale(&r.target, staleItems, liveItems):
 		kind = StaleShare
@@ -108,13 +117,13 @@ func (r *run) maxStaleExcess() (cause string, kind HoldKind) {
 		if len(r.target.Nodes) > 0 {
 			share = fmt.Sprintf("%d of all %d %s have no Node", staleItems, staleItems+liveItems, items)
 		}
-	case exceedsMaxStale(&r.target, lostNodes, liveNodes):
+	case hasDropped:
 		kind = NodeDrop
-		share = fmt.Sprintf("%d of %d Nodes were deleted within an hour", lostNodes, lostNodes+liveNodes)
+		share = fmt.Sprintf("%d of %d Nodes were deleted within an hour", drop.From-drop.To, drop.From)
 	default:
-		return "", ""
+		return excess{}
 	}
-	return fmt.Sprintf("%s, which exceeds maxStale: %d%%", share, r.target.MaxStale), kind
+	return excess{kind: kind, cause: fmt.Sprintf("%s, which exceeds maxStale: %d%%", share, r.target.MaxStale), dropTime: drop.Time}
 }
 
 // wouldHold returns what applyHold would return for items that were found just now. It starts no grace period and no hold.
@@ -134,8 +143,8 @@ func (r *run) overLimit(stale []*item) (cause string, kind HoldKind) {
 	if len(stale) == 0 {
 		return "", ""
 	}
-	if excess, kind := r.maxStaleExcess(); excess != "" {
-		return excess, kind
+	if excess := r.maxStaleExcess(); excess.cause != "" {
+		return excess.cause, excess.kind
 	}
 	return r.wouldHold(stale), EarlierHold
 }

@@ -10,27 +10,31 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/liveness"
 )
 
 // bystanders are Nodes without items. With them, only the share of stale items exceeds maxStale, and not the drop in Nodes.
 var bystanders = numbered("other-%d", 20)
 
 // changeOwner simulates another agent taking over the target. It starts a new Tracker and Reconciler, which receive only
-// the deleted Nodes of the previous Tracker.
+// what the previous Tracker has reported.
 func (f *driver) changeOwner() {
-	deleted := f.reportedDeletions()
+	report := f.writeReport()
 	f.start()
-	f.tracker.AddDeletedNodes(deleted)
+	f.tracker.AddDeletions(report)
 }
 
-// reportedDeletions returns the deleted Nodes that an agent would read from the SweepReport after writing it now.
-func (f *driver) reportedDeletions() (deleted []v1alpha1.DeletedNode) {
+// writeReport returns what an agent would read from the SweepReport after writing it now.
+func (f *driver) writeReport() (report *v1alpha1.SweepReportStatus) {
 	f.Helper()
-	if err := json.Unmarshal(must(json.Marshal(f.tracker.DeletedNodes())), &deleted); err != nil {
+	written := v1alpha1.SweepReportStatus{DeletedNodes: f.tracker.DeletedNodes(), NodeHistory: f.tracker.NodeHistory()}
+	if err := json.Unmarshal(must(json.Marshal(written)), &report); err != nil {
 		f.Fatal(err)
 	}
-	return deleted
+	return report
+}
+
+func (f *driver) reportDeletion(node v1alpha1.DeletedNode) {
+	f.tracker.AddDeletions(&v1alpha1.SweepReportStatus{DeletedNodes: []v1alpha1.DeletedNode{node}})
 }
 
 // TestMaxStale verifies that removals wait for an hour instead of the grace period if too many items are stale, as after
@@ -119,14 +123,14 @@ func TestSecondMassDeletionGetsFullHold(t *testing.T) {
 				f.start()
 				f.deleteNodes(firstGroup...)
 				f.expectState(f.sweep(), status.TooManyStale)
-				outdatedRecords := f.reportedDeletions()
+				outdatedRecords := f.writeReport()
 
 				// The second mass deletion follows shortly before the first hold ends. The new owner also receives the
 				// records of the first hold. Those records must not shorten the second hold.
 				f.clock.Step(50 * time.Minute)
 				deleteAgain(f)
 				f.changeOwner()
-				f.tracker.AddDeletedNodes(outdatedRecords)
+				f.tracker.AddDeletions(outdatedRecords)
 				f.sweep()
 
 				// A sweep shortly before the end of the second hour must leave the five entries of the second deletion
@@ -168,10 +172,10 @@ func TestHoldContinuesBelowMaxStale(t *testing.T) {
 			f.tracker.SetMember("gone-0", false)
 		},
 		"new owner sweeps first": func(f *driver) {
-			deleted := f.reportedDeletions()
+			deleted := f.writeReport()
 			f.start()
 			f.sweep()
-			f.tracker.AddDeletedNodes(deleted)
+			f.tracker.AddDeletions(deleted)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -212,9 +216,9 @@ func TestHoldFromClockThatIsAhead(t *testing.T) {
 			f.start()
 			f.deleteNodes(nodes[1:]...)
 			f.expectState(f.sweep(), status.TooManyStale)
-			deleted := f.reportedDeletions()
-			for i := range deleted {
-				deleted[i].DeletionTime.Time = deleted[i].DeletionTime.Add(skew)
+			deleted := f.writeReport()
+			for i, node := range deleted.DeletedNodes {
+				deleted.DeletedNodes[i].DeletionTime.Time = node.DeletionTime.Add(skew)
 			}
 
 			replacements := numbered("new-%d", 10)
@@ -223,12 +227,12 @@ func TestHoldFromClockThatIsAhead(t *testing.T) {
 				f.items[node] = initialValue
 			}
 			f.start()
-			f.tracker.AddDeletedNodes(deleted)
+			f.tracker.AddDeletions(deleted)
 			f.sweep()
 			f.expectState(f.sweepAfter(time.Hour-time.Second), status.TooManyStale)
 			f.expectNoWrites()
 
-			f.tracker.AddDeletedNodes(deleted)
+			f.tracker.AddDeletions(deleted)
 			f.sweepAfter(10 * time.Minute)
 			f.expectRemaining(append(nodes[:1:1], replacements...)...)
 		})
@@ -313,7 +317,9 @@ func TestMassDeletionHoldsUnknownNames(t *testing.T) {
 		f.target.MaxStale = 50
 		f.start()
 		f.deleteNodes(liveNodes(6)[1:]...)
-		f.expectState(f.sweepAfter(time.Hour-time.Second), status.TooManyStale)
+		f.expectState(f.sweepAfter(40*time.Minute), status.TooManyStale)
+		_, elapsed := f.sweepUntilIdle()
+		expectEqual(f, "rest of the hour", elapsed, 20*time.Minute)
 	})
 }
 
@@ -324,9 +330,8 @@ func TestChurnIsNoMassDeletion(t *testing.T) {
 		"same owner": func(*driver) {},
 		"new owner":  (*driver).changeOwner,
 		"reload": func(f *driver) {
-			previous := f.tracker
+			f.previous = f.tracker
 			f.start()
-			f.tracker.Inherit(previous, time.Now(), nil)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -351,9 +356,9 @@ func TestChurnIsNoMassDeletion(t *testing.T) {
 	}
 }
 
-// TestHoldOfItemsThatBecomeStaleLate verifies that a mass deletion is held although its agents stop only after replacements
-// have joined, and that a later deletion is not.
-func TestHoldOfItemsThatBecomeStaleLate(t *testing.T) {
+// TestDropHoldsEveryItem verifies that a mass deletion is held although its agents stop only after replacements have joined. A
+// later deletion is held for the rest of that hour, and no longer.
+func TestDropHoldsEveryItem(t *testing.T) {
 	nodes := liveNodes(10)
 	for name, takeOver := range map[string]func(*driver){"same owner": func(*driver) {}, "new owner": (*driver).changeOwner} {
 		t.Run(name, func(t *testing.T) {
@@ -361,18 +366,50 @@ func TestHoldOfItemsThatBecomeStaleLate(t *testing.T) {
 				f.target.MaxStale = 50
 				f.start()
 				f.deleteNodes(nodes[2:]...)
-				f.clock.Step(time.Minute)
+				f.clock.Step(20 * time.Minute)
 				f.createNodes(numbered("new-%d", 8)...)
 				f.deleteNodes("live-1")
+				f.expectState(f.sweep(), status.TooManyStale, "8 of 10 Nodes")
+				expectEqual(f, "an earlier deletion is marked", f.tracker.Lookup("live-2").Held, true)
+				expectEqual(f, "a later deletion is marked", f.tracker.Lookup("live-1").Held, false)
 				takeOver(&f.driver)
 
-				f.expectState(f.sweepAcrossGracePeriod(), status.TooManyStale)
-				f.expectRemaining("live-2", "live-3")
-				_, elapsed := f.sweepUntilIdle()
-				expectEqual(f, "rest of the hold", elapsed, time.Hour-time.Minute-gracePeriod)
+				f.sweep()
+				f.expectState(f.sweepAfter(40*time.Minute-time.Second), status.TooManyStale)
+				f.expectNoWrites()
+				f.sweepAfter(time.Second)
+				f.expectRemaining()
 			})
 		})
 	}
+}
+
+// TestDropHoldsNoItemBeyondItsHour verifies that a mass deletion does not prolong the wait of a Node that was deleted before.
+func TestDropHoldsNoItemBeyondItsHour(t *testing.T) {
+	nodes := liveNodes(10)
+	inVirtualTime(t, nodes, nodes[1:2], func(f *virtualCluster) {
+		f.target.MaxStale = 50
+		f.start()
+		f.deleteNodes("live-1")
+		f.clock.Step(40 * time.Minute)
+		f.deleteNodes(nodes[2:]...)
+		_, elapsed := f.sweepUntilIdle()
+		expectEqual(f, "rest of the hour", elapsed, 20*time.Minute)
+	})
+}
+
+// TestHoldOutlastsReturningNodes restores all but one Node of a mass deletion before any sweep has seen their items.
+func TestHoldOutlastsReturningNodes(t *testing.T) {
+	nodes := liveNodes(10)
+	inVirtualTime(t, nodes, nodes, func(f *virtualCluster) {
+		f.target.MaxStale = 50
+		f.start()
+		f.deleteNodes(nodes[1:]...)
+		f.createNodes(nodes[2:]...)
+		f.changeOwner()
+		_, elapsed := f.sweepUntilIdle()
+		expectEqual(f, "hold", elapsed, time.Hour)
+	})
 }
 
 // TestEndOfHold verifies that a hold ends an hour after the deletion of the Node, even for an owner that has read the
@@ -412,7 +449,7 @@ func TestReportModeHoldsNothing(t *testing.T) {
 		f.expectState(result, status.OK, "5 of 6", "Enforce mode would wait")
 		expectEqual(f, "counts", result.Report.Counts, v1alpha1.Counts{Live: 1, Stale: 5})
 		expectEqual(f, "waiting", result.Report.Count(verdict.Wait), 0)
-		expectEqual(f, "held", slices.ContainsFunc(f.reportedDeletions(), func(n v1alpha1.DeletedNode) bool { return n.Held }), false)
+		expectEqual(f, "held", slices.ContainsFunc(f.tracker.DeletedNodes(), func(n v1alpha1.DeletedNode) bool { return n.Held }), false)
 
 		expectEqual(f, "announces a hold after an hour", strings.Contains(f.sweepAfter(time.Hour).Report.Message, "would wait"), false)
 		f.expectNoWrites()
@@ -425,15 +462,13 @@ func TestReturningNodeIsNoLongerDeleted(t *testing.T) {
 	withVirtualNodes(t, liveNodes(2), func(f *virtualCluster) {
 		f.start()
 		f.deleteNodes("live-1")
-		outdated := f.reportedDeletions()
-		expectEqual(f, "deleted Nodes", len(outdated), 1)
+		outdated := f.writeReport()
+		expectEqual(f, "deleted Nodes", len(outdated.DeletedNodes), 1)
 
 		f.createNodes("live-1")
-		outdated[0].NodeCount = 100 // would show as a drop
-		f.tracker.AddDeletedNodes(outdated)
-		expectEqual(f, "deleted Nodes after the return", len(f.reportedDeletions()), 0)
-		deleted, live := f.tracker.CountNodes(time.Time{})
-		expectEqual(f, "deleted and live Nodes", [2]int{deleted, live}, [2]int{0, 2})
+		f.tracker.AddDeletions(outdated)
+		expectEqual(f, "deleted Nodes after the return", len(f.tracker.DeletedNodes()), 0)
+		expectEqual(f, "the Node", f.tracker.Lookup("live-1").Node, "live-1")
 	})
 }
 
@@ -454,11 +489,8 @@ func TestMissedDeletionsCountBeforeAdditions(t *testing.T) {
 		},
 		"Confirm and a reload": func(f *virtualCluster, _, _ []string) {
 			confirm(f)
-			next := liveness.NewTracker(f.client, f.clock)
-			next.Inherit(f.tracker, time.Time{}, nil)
-			next.Load(f.Context())
-			f.tracker = next
-			f.changeOwner()
+			f.previous = f.tracker
+			f.start()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

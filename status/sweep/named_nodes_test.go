@@ -23,7 +23,7 @@ func TestNamedNodes(t *testing.T) {
 	gone := numbered("gone-%d", 10)
 	deleted := func(name, hostname string, held bool) func(*virtualCluster) {
 		return func(f *virtualCluster) {
-			f.tracker.AddDeletedNodes([]v1alpha1.DeletedNode{{Name: name, Hostname: hostname, Held: held, DeletionTime: metav1.NewTime(time.Now().Add(-time.Minute))}})
+			f.reportDeletion(v1alpha1.DeletedNode{Name: name, Hostname: hostname, Held: held, DeletionTime: metav1.NewTime(time.Now().Add(-time.Minute))})
 		}
 	}
 	for _, tc := range []struct {

@@ -126,7 +126,7 @@ func TestSkipOverLimit(t *testing.T) {
 
 	// Agents that stopped long ago cannot vouch for the time of a deletion.
 	for _, name := range overLimit {
-		f.tracker.AddDeletedNodes([]v1alpha1.DeletedNode{{Name: name, DeletionTime: metav1.NewTime(time.Now().Add(-24 * time.Hour))}})
+		f.reportDeletion(v1alpha1.DeletedNode{Name: name, DeletionTime: metav1.NewTime(time.Now().Add(-24 * time.Hour))})
 	}
 	plan := NewPlan(reviewed.client, f.tracker)
 	plan.SkipOverLimit = true

@@ -110,7 +110,11 @@ func newVirtualCluster(t *testing.T, kind string, nodes, items []string) *virtua
 		stop()
 		ctx, cancel := context.WithCancel(t.Context())
 		stop = cancel
+		synctest.Wait()
 		c.tracker = liveness.NewTracker(c.client, nil)
+		if c.previous != nil {
+			c.tracker.Inherit(c.previous)
+		}
 		c.reconciler = must(NewReconciler(c.client, c.tracker, c.target, c.opts))
 		go c.tracker.Run(ctx)
 		synctest.Wait()

@@ -55,10 +55,9 @@ func TestLongPlan(t *testing.T) {
 	f.run("plan", "-o", "yaml").expectCount(t, "maxStale:", 13)
 
 	// An earlier hold is a third kind of cause.
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, fmt.Sprintf(`{"status": {"deletedNodes": [
-		{"name": "gone-a", "deletionTime": %q, "nodeCount": 20}, {"name": "gone-b", "deletionTime": %[1]q, "nodeCount": 3}]}}`,
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, fmt.Sprintf(
+		`{"status": {"nodeHistory": null, "deletedNodes": [{"name": "gone-a", "deletionTime": %q, "held": true}]}}`,
 		time.Now().Add(-time.Minute).UTC().Format(time.RFC3339)))
-	f.createPool(10, 0) // the replacements end the drop, but not the hold
 	expectShort(f.run("plan"), exitOK, "a deletion of Nodes within the last hour")
 
 	// Locks and short lists stay as they are.

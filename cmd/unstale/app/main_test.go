@@ -499,10 +499,12 @@ func (f *fixture) setReady() {
 func (f *fixture) setDeletedNodes(age time.Duration, names ...string) {
 	f.Helper()
 	var nodes []v1alpha1.DeletedNode
+	at := metav1.NewTime(time.Now().Add(-age))
 	for _, name := range names {
-		nodes = append(nodes, v1alpha1.DeletedNode{Name: name, DeletionTime: metav1.NewTime(time.Now().Add(-age))})
+		nodes = append(nodes, v1alpha1.DeletedNode{Name: name, DeletionTime: at})
 	}
-	patch, err := json.Marshal(map[string]any{"status": map[string]any{"deletedNodes": nodes}})
+	history := v1alpha1.NodeHistory{Drops: []v1alpha1.NodeDrop{{DeletionTime: at, From: int64(len(f.nodes) + len(names)), To: int64(len(f.nodes))}}}
+	patch, err := json.Marshal(map[string]any{"status": map[string]any{"deletedNodes": nodes, "nodeHistory": history}})
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -77,9 +77,9 @@ func TestReturningAgentKeepsPeak(t *testing.T) {
 		"half is left":           {left: 10},
 		"less than half is left": {left: 9, wantHold: true},
 		"the report is slow":     {left: 9, report: fault{delay: 1900 * time.Millisecond}, wantHold: true},
-		// In these cases, the agent must watch all the same. It guesses, which loses the peak.
-		"the report is too slow":  {left: 9, report: fault{delay: 2100 * time.Millisecond}},
-		"the report is forbidden": {left: 9, report: fault{err: errForbidden}},
+		// In these cases, the agent must watch all the same.
+		"the report is too slow":  {left: 9, report: fault{delay: 2100 * time.Millisecond}, wantHold: true},
+		"the report is forbidden": {left: 9, report: fault{err: errForbidden}, wantHold: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(f *fixture) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/watch"
 )
 
@@ -45,6 +46,7 @@ func (s *apiServer) setNode(name string, exists bool) bool {
 		eventType = watch.Added
 		node = &nodeObject{}
 		node.ObjectMeta = s.newMeta("", name)
+		node.CreationTimestamp = metav1.NewTime(s.now())
 		node.Kind = "PartialObjectMetadata"
 		node.APIVersion = "meta.k8s.io/v1"
 		s.nodes[name] = node

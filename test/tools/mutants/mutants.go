@@ -25,4 +25,4 @@ const (
 	simulation = "./test/integration/simulation"
 )
 
-var mutants = slices.Concat(removalMutants, agentMutants, recoveryMutants, dataplaneMutants, cliMutants)
+var mutants = slices.Concat(removalMutants, holdMutants, agentMutants, recoveryMutants, dataplaneMutants, cliMutants)

@@ -180,8 +180,8 @@ spec:
                       type: string
                     nodeCount:
                       description: NodeCount is the number of Nodes just before the
-                        deletion. maxStale limits the drop from the last hour's largest
-                        number.
+                        deletion, if an agent that kept no nodeHistory has recorded
+                        it. It counts as a drop by one.
                       format: int64
                       type: integer
                   required:
@@ -214,6 +214,48 @@ spec:
                 description: Mode is Enforce if any target or kernel table is in Enforce
                   mode, and Report otherwise.
                 type: string
+              nodeHistory:
+                description: NodeHistory holds the number of Nodes and its recent
+                  drops, so that any agent can notice a mass deletion, even if none
+                  has watched it.
+                properties:
+                  count:
+                    description: Count is the number of Nodes that an agent has last
+                      seen.
+                    format: int64
+                    type: integer
+                  drops:
+                    description: Drops lists the decreases of the number, oldest first.
+                      It holds up to three for each minute, and covers the 130 minutes
+                      before the newest.
+                    items:
+                      description: NodeDrop is a decrease in the number of Nodes.
+                        maxStale limits how far To may be below the largest From in
+                        the hour up to it.
+                      properties:
+                        deletionTime:
+                          description: DeletionTime is when an agent observed the
+                            decrease.
+                          format: date-time
+                          type: string
+                        from:
+                          description: From is the number of Nodes before the decrease.
+                          format: int64
+                          type: integer
+                        to:
+                          description: To is the number of Nodes after it.
+                          format: int64
+                          type: integer
+                      type: object
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  newestTime:
+                    description: NewestTime is the latest creationTimestamp of a Node
+                      at the time of the count. Newer Nodes cannot make up for missing
+                      ones.
+                    format: date-time
+                    type: string
+                type: object
               nodes:
                 additionalProperties:
                   description: AgentStatus describes the configuration and the kernel
