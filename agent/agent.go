@@ -71,6 +71,7 @@ type Agent struct {
 	metrics   *telemetry.Metrics
 	decisions *server.DecisionLog
 	history   *undo.History
+	backup    *undo.Backup
 	started   time.Time
 
 	// These fields are set by start. HTTP handlers may read them once a configuration has been applied.
@@ -151,6 +152,7 @@ func New(opts Options) (*Agent, error) {
 		Report: func() string { return a.config.Load().Report.Name },
 		Logger: log.Named("history"),
 	})
+	a.backup = undo.NewBackup(a.history)
 	return a, nil
 }
 
@@ -324,7 +326,7 @@ func (a *Agent) buildComponents(cfg config.Gossip) {
 }
 
 func (a *Agent) undoLog() status.UndoLog {
-	return status.UndoLog{ClusterUID: a.clusterUID, Logger: a.auditLog.Named("sweep"), History: a.history}
+	return status.UndoLog{ClusterUID: a.clusterUID, Logger: a.auditLog.Named("sweep"), History: a.history, Backup: a.backup}
 }
 
 // waitForClusterUID retries until it has the UID of the kube-system namespace, or returns false if ctx is done first.

@@ -35,7 +35,7 @@ type UndoRecord struct {
 	Object ObjectRef `json:"object"`
 	// Entries is empty for a deleted object.
 	Entries []RemovedEntry `json:"entries,omitempty"`
-	// Manifest is the JSON of a deleted object, without managedFields. It may be confidential, so only Save receives it.
+	// Manifest is the JSON of a deleted object, without managedFields. It may be confidential, so only Save and Backup receive it.
 	Manifest json.RawMessage `json:"manifest,omitempty"`
 }
 
@@ -116,6 +116,9 @@ type UndoLog struct {
 	Save func(...UndoRecord) error
 	// History receives the records after the removal. While its Check fails, sweeps remove nothing.
 	History History
+	// Backup receives the content of each object, except for Secrets, before its Node is checked for the last time. If it fails,
+	// the object is kept.
+	Backup Backup
 	// Now dates the records. Sweeps set it to kube.Client.Timestamp. If it is nil, Write uses the local clock.
 	Now func() time.Time
 }
@@ -126,18 +129,22 @@ func (u UndoLog) ForTarget(name string) UndoLog {
 	return u
 }
 
-// Write preserves the undo records for one request, before the caller sends that request. It sets each record's type,
-// cluster UID and time, and logs the record. If u.Save is set, Write also passes the records to u.Save. The caller must
-// not send the request if Write returns an error. The receiver must come from ForTarget.
-func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
-	now := time.Now()
+// Stamp returns the record with its type, the cluster UID and the current time.
+func (u UndoLog) Stamp(record UndoRecord) UndoRecord {
+	record.TypeMeta, record.ClusterUID, record.Time = UndoRecordType, u.ClusterUID, time.Now().UTC()
 	if u.Now != nil {
-		now = u.Now()
+		record.Time = u.Now().UTC()
 	}
+	return record
+}
+
+// Write preserves the undo records for one request, before the caller sends that request. It stamps and logs each record. If
+// u.Save is set, Write also passes the records to u.Save. The caller must not send the request if Write returns an error. The
+// receiver must come from ForTarget.
+func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
 	for i := range records {
-		records[i].TypeMeta = UndoRecordType
-		records[i].ClusterUID = u.ClusterUID
-		records[i].Time = now.UTC()
+		records[i] = u.Stamp(records[i])
+		records[i].Time = records[0].Time
 
 		logged := records[i]
 		logged.Manifest = nil // it may be confidential

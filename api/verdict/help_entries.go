@@ -90,6 +90,11 @@ var entryHelp = HelpSection{
 			Advice:  "If the owner is a pod, wait until Kubernetes has deleted it. Otherwise, remove the node through the owner's controller. If the owner never cleans up after nodes, add its kind to `ignoreOwnerKinds`.",
 		},
 		{
+			Name: "TooLargeForHistory", Verdict: "Keep",
+			Meaning: "Agents delete an object only after they have saved it in the history. This one exceeds 4 MiB, or about 1 MB after compression.",
+			Advice:  "Run `unstale sweep TARGET --node NODE` with the agents' `--config`. It saves the object in a file, and then deletes it.",
+		},
+		{
 			Name: "NotApproved", Verdict: "Keep",
 			Meaning: "The entry or object became stale or changed after you approved the plan, so it was skipped.",
 			Advice:  "Run `unstale sweep` again.",

@@ -19,6 +19,7 @@ const (
 	NotNodeLease       Reason = "NotNodeLease"       // the Lease is not held by its own name
 	LeaseNotExpired    Reason = "LeaseNotExpired"    // the node's Lease has not expired
 	ControlPlaneLock   Reason = "ControlPlaneLock"   // the lock of a control plane Node is left to a person
+	TooLargeForHistory Reason = "TooLargeForHistory" // agents cannot save the content of the object
 	ReportOnly         Reason = "ReportOnly"         // the target is never enforced
 	NotApproved        Reason = "NotApproved"        // the entry was not in the approved plan, or has changed since
 )

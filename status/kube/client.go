@@ -307,11 +307,15 @@ func (c *Client) patch(ctx context.Context, ref Ref, subresource string, patchTy
 // Delete deletes an object only if the object has the given UID and resourceVersion. Dependents are deleted in the
 // background. Like Patch, Delete makes one attempt.
 func (c *Client) Delete(ctx context.Context, ref Ref, uid types.UID, resourceVersion string) error {
-	body, err := json.Marshal(metav1.DeleteOptions{
+	opts := metav1.DeleteOptions{
 		TypeMeta:          metav1.TypeMeta{APIVersion: "v1", Kind: "DeleteOptions"},
 		Preconditions:     &metav1.Preconditions{UID: &uid, ResourceVersion: &resourceVersion},
 		PropagationPolicy: new(metav1.DeletePropagationBackground),
-	})
+	}
+	if c.dryRun {
+		opts.DryRun = []string{metav1.DryRunAll} // the API server ignores the query of a deletion that has a body
+	}
+	body, err := json.Marshal(opts)
 	if err != nil {
 		return err
 	}

@@ -47,6 +47,9 @@ func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.It
 	if !s.target.ReportOnly { // owners make no difference to such a target
 		item.Protection = cmp.Or(item.Protection, checkOwners(obj, node, s.target.Objects.IgnoreOwnerKinds))
 	}
+	if s.backsUp() && s.undo.Backup.IsTooLarge(item) {
+		item.Protection = cmp.Or(item.Protection, s.keepTooLarge(item))
+	}
 	return item, nil
 }
 

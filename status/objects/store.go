@@ -5,13 +5,13 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strings"
 
 	"go.uber.org/zap"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/api/verdict"
@@ -101,32 +101,47 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 
 	outcomes := map[string]verdict.Decision{}
 	var errs []error
-deleteLoop:
 	for _, item := range batch.Items {
 		if ctx.Err() != nil || batch.TimeLeft(item) == 0 {
 			continue
 		}
 
 		deleted, err := s.delete(ctx, batch, item)
-		switch {
-		case deleted:
+		if deleted {
 			outcomes[item.ID] = verdict.Decision{Verdict: verdict.Remove}
-		case kube.IsNotFound(err):
-			outcomes[item.ID] = verdict.Keep.Because(batch.Reason, "the object was already deleted")
-		case apierrors.IsConflict(err) && strings.Contains(err.Error(), "precondition"): // a webhook can also deny with 409
-			outcomes[item.ID] = verdict.Wait.Because(verdict.Modified, "the object was modified after it was read")
-		case err != nil:
-			outcomes[item.ID] = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
-			errs = append(errs, err)
-			// Throttling affects the remaining objects too, and so does a 404. A missing object was handled above, so a
-			// 404 here suggests that the resource type was uninstalled.
-			affectsAll := apierrors.IsTooManyRequests(err) || apierrors.IsNotFound(err)
-			if affectsAll || len(errs) == maxFailures {
-				break deleteLoop
+		}
+		if err == nil {
+			continue
+		}
+		var isFailure bool
+		if outcomes[item.ID], isFailure = outcomeOf(err, batch.Reason); isFailure {
+			if errs = append(errs, err); affectsAll(err) || len(errs) == maxFailures {
+				break
 			}
 		}
 	}
 	return outcomes, status.DiagnoseNotServed(ctx, s.client, &s.target, cmp.Or(errs...))
+}
+
+// outcomeOf explains why an object was not deleted. That is no failure if another client has deleted or modified it.
+func outcomeOf(err error, reason verdict.Reason) (outcome verdict.Decision, isFailure bool) {
+	switch {
+	case err == nil:
+		return verdict.Decision{}, false
+	case kube.IsNotFound(err):
+		return verdict.Keep.Because(reason, "the object was already deleted"), false
+	case errors.Is(err, errModified), apierrors.IsConflict(err) && strings.Contains(err.Error(), "precondition"): // a webhook can also deny with 409
+		return verdict.Wait.Because(verdict.Modified, errModified.Error()), false
+	}
+	return verdict.Keep.Because(verdict.Unconfirmed, err.Error()), true
+}
+
+// affectsAll reports whether a failure applies to the other objects too. Throttling does, and so does a 404: a missing object is no
+// failure, so it suggests that the resource type was uninstalled.
+func affectsAll(err error) bool { return apierrors.IsTooManyRequests(err) || apierrors.IsNotFound(err) }
+
+func (s *Store) refOf(item *status.Item) kube.Ref {
+	return kube.Ref{Resource: s.target.Resource, Namespace: item.Object.Namespace, Name: item.Object.Name}
 }
 
 func (s *Store) discoverKind(ctx context.Context) string {
@@ -147,13 +162,12 @@ func (s *Store) discoverKind(ctx context.Context) string {
 
 // delete returns false and no error if the confirmation of the node's absence has become too old.
 func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Item) (bool, error) {
-	obj := item.Object
-	ref := kube.Ref{Resource: s.target.Resource, Namespace: obj.Namespace, Name: obj.Name}
+	obj, ref := item.Object, s.refOf(item)
 	log := s.undo.Logger.With(zap.String("namespace", obj.Namespace), zap.String("name", obj.Name), zap.String("key", item.Node))
 	records := []status.UndoRecord{s.target.NewUndoRecord(item)}
 	var err error
 	if s.undo.Save != nil { // only it receives the manifest
-		records[0].Manifest, err = s.getManifest(ctx, ref)
+		records[0].Manifest, err = s.getManifest(ctx, item)
 	}
 	if err == nil {
 		err = s.undo.Write(batch.Reason, records...)
@@ -187,13 +201,4 @@ func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Ite
 	}
 	log.Info("deleted")
 	return true, nil
-}
-
-func (s *Store) getManifest(ctx context.Context, ref kube.Ref) (json.RawMessage, error) {
-	var manifest unstructured.Unstructured
-	if err := s.client.Get(ctx, ref, &manifest); err != nil {
-		return nil, err
-	}
-	manifest.SetManagedFields(nil)
-	return json.Marshal(manifest.Object)
 }

@@ -1,8 +1,10 @@
 package sweep
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -13,6 +15,7 @@ import (
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/status/objects"
 )
 
 const (
@@ -68,6 +71,34 @@ func (r *run) checkHistory(ctx context.Context, items []*item) bool {
 		it.decision = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
 	}
 	return false
+}
+
+// removeBatch backs up the selected items if they are objects, confirms that their Nodes are gone, and removes them. The backup
+// comes first, because it can take longer than a confirmation lasts.
+func (r *run) removeBatch(ctx context.Context, selected, expired []*item) {
+	outcomes := map[string]verdict.Decision{}
+	var err error
+	if store, hasObjects := r.store.(*objects.Store); hasObjects {
+		items := make([]*status.Item, len(selected))
+		for i, it := range selected {
+			items[i] = it.Item
+		}
+		items, outcomes, err = store.BackUp(ctx, items)
+		selected = slices.DeleteFunc(selected, func(it *item) bool { return !slices.Contains(items, it.Item) })
+	}
+
+	var batch status.Batch
+	if len(selected) > 0 {
+		batch = r.confirmBatch(ctx, selected)
+	}
+	if len(batch.Items) > 0 {
+		removals, removeErr := r.store.Remove(ctx, batch)
+		maps.Copy(outcomes, removals)
+		err = cmp.Or(err, removeErr)
+	}
+	if len(batch.Items) > 0 || len(outcomes) > 0 {
+		r.recordOutcomes(expired, outcomes, err)
+	}
 }
 
 // confirmBatch checks the items against the API server. It returns a batch of those that are confirmed and still stale,

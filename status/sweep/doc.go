@@ -13,7 +13,7 @@
 //   - Any maxStale hold has expired.
 //   - A consistent list of Nodes agrees, which started after the period did, and ended within the last minute.
 //   - A GET of the Node returned NotFound, and started at most 6s before the write's deadline.
-//   - Its undo record has been written, and the preconditions of the write hold.
+//   - Its undo record has been written, an object's content has been saved, and the preconditions of the write hold.
 //
 // There are three ways in, which all read and classify items with read.go and decide.go:
 //

@@ -143,10 +143,7 @@ func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) (r
 
 	expired := run.filterExpired(stale)
 	if selected := run.selectBatch(expired); run.checkHistory(ctx, selected) && len(selected) > 0 {
-		if batch := run.confirmBatch(ctx, selected); len(batch.Items) > 0 {
-			outcomes, err := r.store.Remove(ctx, batch)
-			run.recordOutcomes(expired, outcomes, err)
-		}
+		run.removeBatch(ctx, selected, expired)
 	}
 	run.scheduleNextBatch(expired)
 	return run.finish(), run.requeueAfter

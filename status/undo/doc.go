@@ -5,7 +5,8 @@
 //
 //   - Entries are added only at the paths of a target, only to the object that they were removed from, and never
 //     replace existing data.
-//   - Objects are created only if the caller opts in, and only if a target selects them.
+//   - Objects are created only if the caller opts in, and only if a target selects them. The caller must have a person
+//     read each manifest that comes from the history.
 //
 // Use Read or ReadHistory to get records, NewPlan to determine the writes, and Plan.Apply once a user has reviewed them.
 package undo

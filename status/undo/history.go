@@ -69,6 +69,7 @@ type HistoryOptions struct {
 type History struct {
 	opts        HistoryOptions
 	added, full chan struct{} // wake Run
+	saved       chan struct{} // wakes the pruner
 
 	mu          sync.Mutex
 	queue       []*batch // oldest first
@@ -107,6 +108,7 @@ func NewHistory(opts HistoryOptions) *History {
 		opts:        opts,
 		added:       make(chan struct{}, 1),
 		full:        make(chan struct{}, 1),
+		saved:       make(chan struct{}, 1),
 		unconfirmed: lru.New(maxUnconfirmed),
 		checking:    semaphore.NewWeighted(1),
 	}
@@ -135,7 +137,7 @@ func (h *History) Check(ctx context.Context) error {
 	if time.Since(h.checkedAt) < saveInterval {
 		return h.checkErr
 	}
-	err = h.create(ctx, h.opts.Client.WithDryRun(), newBatch(batchKey{}, time.Now()))
+	err = explainHistoryError(h.create(ctx, h.opts.Client.WithDryRun(), newBatch(batchKey{}, time.Now()), compress(nil)))
 	if ctx.Err() == nil {
 		h.checkErr, h.checkedAt = err, time.Now()
 	}
@@ -180,8 +182,8 @@ func (h *History) enqueue(reason verdict.Reason, record status.UndoRecord) bool 
 	if h.opts.Report() == "" {
 		return false
 	}
-	record.Manifest = nil // it may be confidential
-	object := cache.NewObjectName(record.Object.Namespace, record.Object.Name).String()
+	record.Manifest = nil // it belongs in a backup
+	object := objectName(record.Object.Namespace, record.Object.Name)
 	var line bytes.Buffer
 	if err := encodeRecords(&line, record); err != nil || line.Len() > maxRecordBytes || h.queuedBytes+line.Len() > maxQueuedBytes {
 		h.opts.Logger.Warn("a removal is left out of the history, because its record is too large or too many are waiting",
@@ -208,10 +210,9 @@ func (h *History) enqueue(reason verdict.Reason, record status.UndoRecord) bool 
 // Run saves the queued records until ctx is done: the first at once, and further ones every 10 seconds or when they fill a
 // Removal. It retries a failed save, and prunes the history after a successful one. While idle, it sends no request.
 func (h *History) Run(ctx context.Context) {
-	saved := make(chan struct{}, 1)
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { h.runPruner(ctx, saved) })
+	wg.Go(func() { h.runPruner(ctx) })
 
 	lastErr := ""
 	for {
@@ -223,7 +224,7 @@ func (h *History) Run(ctx context.Context) {
 		full := h.full
 		if err := h.flush(ctx); err == nil {
 			lastErr = ""
-			sleep.Wake(saved)
+			sleep.Wake(h.saved)
 		} else {
 			if err.Error() != lastErr && ctx.Err() == nil {
 				h.opts.Logger.Warn("failed to save the history; sweeps stop until a retry succeeds", zap.Error(err))
@@ -258,10 +259,12 @@ func (h *History) flush(ctx context.Context) error {
 	h.mu.Unlock()
 
 	for _, b := range batches {
-		err := h.create(ctx, h.opts.Client, b)
-		if kube.IsAmbiguous(err) {
-			err = h.create(ctx, h.opts.Client, b) // agents may not get a Removal, so this finds out whether only the response was lost
+		err := h.createWithRetry(ctx, b, compress(b.lines))
+		if kube.IsTooLarge(err) { // no retry could succeed, so sweeps would stop for good
+			h.opts.Logger.Warn("removals are left out of the history, because they exceed this cluster's size limit", zap.String("target", b.target), zap.Error(err))
+			err = nil
 		}
+		err = explainHistoryError(err)
 		h.mu.Lock()
 		h.saveErr = err
 		if i := slices.Index(h.queue, b); err == nil && i >= 0 {
@@ -276,22 +279,34 @@ func (h *History) flush(ctx context.Context) error {
 	return nil
 }
 
-func (h *History) create(ctx context.Context, client *kube.Client, b *batch) error {
+func compress(lines []byte) []byte {
+	var records bytes.Buffer
+	compressor := gzip.NewWriter(&records)
+	_, _ = compressor.Write(lines) // a Buffer never fails
+	_ = compressor.Close()
+	return records.Bytes()
+}
+
+func (h *History) createWithRetry(ctx context.Context, b *batch, records []byte) error {
+	err := h.create(ctx, h.opts.Client, b, records)
+	if kube.IsAmbiguous(err) {
+		err = h.create(ctx, h.opts.Client, b, records) // agents may not get a Removal, so this finds out whether only the response was lost
+	}
+	return err
+}
+
+// create takes the compressed records of the batch.
+func (h *History) create(ctx context.Context, client *kube.Client, b *batch, records []byte) error {
 	report := h.opts.Report() // the current one, because the admission policy allows no other
 	if report == "" {
 		return nil
 	}
-	var records bytes.Buffer
-	compressor := gzip.NewWriter(&records)
-	_, _ = compressor.Write(b.lines) // a Buffer never fails
-	_ = compressor.Close()
-
 	body, err := json.Marshal(v1alpha1.Removal{
 		TypeMeta: metav1.TypeMeta{APIVersion: v1alpha1.GroupVersion.String(), Kind: "Removal"},
 		ObjectMeta: metav1.ObjectMeta{
 			Name:        b.name,
 			Labels:      map[string]string{v1alpha1.ReportLabel: report, v1alpha1.ReasonLabel: string(b.reason)},
-			Annotations: map[string]string{v1alpha1.SizeAnnotation: strconv.Itoa(base64.StdEncoding.EncodedLen(records.Len()))},
+			Annotations: map[string]string{v1alpha1.SizeAnnotation: strconv.Itoa(base64.StdEncoding.EncodedLen(len(records)))},
 		},
 		Time:    metav1.NewTime(b.time),
 		Target:  b.target,
@@ -300,20 +315,18 @@ func (h *History) create(ctx context.Context, client *kube.Client, b *batch) err
 		Count:   int64(len(b.nodes)),
 		Objects: summarize(b.objects),
 		Nodes:   summarize(b.nodes),
-		Records: records.Bytes(),
+		Records: records,
 	})
 	if err != nil {
 		return err
 	}
-	switch _, err = client.CreateRaw(ctx, removals, body); {
-	case apierrors.IsAlreadyExists(err):
+	if _, err = client.CreateRaw(ctx, removals, body); apierrors.IsAlreadyExists(err) {
 		return nil // only the response to an earlier attempt was lost
-	case kube.IsTooLarge(err): // no retry could succeed, so sweeps would stop for good
-		h.opts.Logger.Warn("removals are left out of the history, because they exceed this cluster's size limit", zap.String("target", b.target), zap.Error(err))
-		return nil
 	}
-	return explainHistoryError(err)
+	return err
 }
+
+func objectName(namespace, name string) string { return cache.NewObjectName(namespace, name).String() }
 
 // summarize returns a cell for kubectl's table, such as "a,b,c + 7 more".
 func summarize(names []string) string {

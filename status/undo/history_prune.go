@@ -18,16 +18,41 @@ import (
 )
 
 const (
-	// maxHistoryBytes is the size of one release's history, 1.6% of etcd's default quota.
-	maxHistoryBytes = 32 << 20
-	// minRemovalBytes is the least that a Removal counts as, which limits a history to 4,096 objects.
-	minRemovalBytes = 8 << 10
+	// maxRemovals is how many Removals each part of a history can have.
+	maxRemovals = 4096
 	// maxRemovalBytes is the limit of Removal.Records in the CRD.
 	maxRemovalBytes = 1_400_000
 	// maxPruneCandidates bounds the memory for a history that someone has flooded. Later prunes delete the rest.
-	maxPruneCandidates = 4 * maxHistoryBytes / minRemovalBytes
+	maxPruneCandidates = 8 * maxRemovals
 	pruneInterval      = time.Minute
 )
+
+// historyPart is one of the two parts of a release's history. Each has its own budget, so that the content of large objects never
+// pushes out the records of entries. Together, they take less than 5% of etcd's default quota.
+type historyPart struct {
+	selector string
+	maxBytes int
+	// maxRecordsBytes limits the records of one Removal before compression.
+	maxRecordsBytes int
+}
+
+var (
+	recordsPart = historyPart{selector: v1alpha1.ReasonLabel + "!=" + v1alpha1.ReasonBackup, maxBytes: 32 << 20, maxRecordsBytes: maxRecordBytes}
+	backupsPart = historyPart{selector: v1alpha1.ReasonLabel + "=" + v1alpha1.ReasonBackup, maxBytes: 64 << 20, maxRecordsBytes: maxContentBytes}
+)
+
+// RemovalSelector returns the label selector for the Removals of the named SweepReport, without the backups.
+func RemovalSelector(report string) string { return recordsPart.listOptions(report).LabelSelector }
+
+func (p historyPart) listOptions(report string) metav1.ListOptions {
+	return metav1.ListOptions{LabelSelector: v1alpha1.ReportLabel + "=" + report + "," + p.selector}
+}
+
+// sizeOf returns the bytes that a Removal counts as. A false annotation can claim no more than the CRD allows.
+func (p historyPart) sizeOf(meta *metav1.ObjectMeta) int {
+	size, _ := strconv.Atoi(meta.Annotations[v1alpha1.SizeAnnotation])
+	return min(max(size, p.maxBytes/maxRemovals), maxRemovalBytes)
+}
 
 // storedRemoval is what pruning needs to know about a Removal.
 type storedRemoval struct {
@@ -37,13 +62,13 @@ type storedRemoval struct {
 	size                  int
 }
 
-// runPruner prunes the history after each signal on saved, but at most once a minute.
-func (h *History) runPruner(ctx context.Context, saved <-chan struct{}) {
+// runPruner prunes the history after each signal on h.saved, but at most once a minute.
+func (h *History) runPruner(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-saved:
+		case <-h.saved:
 		}
 		if err := h.prune(ctx); err != nil && ctx.Err() == nil {
 			h.opts.Logger.Warn("failed to prune the history; cleanup is not affected", zap.Error(explainHistoryError(err)))
@@ -53,12 +78,17 @@ func (h *History) runPruner(ctx context.Context, saved <-chan struct{}) {
 }
 
 func (h *History) prune(ctx context.Context) error {
-	var stored []storedRemoval
-	err := kube.EachMetadata(ctx, h.opts.Client, removals, listOptions(h.opts.Report()), func(obj *metav1.PartialObjectMetadata) error {
-		stored = append(stored, storedRemoval{
-			name: obj.Name, resourceVersion: obj.ResourceVersion, uid: obj.UID, created: obj.CreationTimestamp.Time, size: sizeOf(&obj.ObjectMeta),
+	stored, count := map[historyPart][]storedRemoval{}, 0
+	opts := metav1.ListOptions{LabelSelector: v1alpha1.ReportLabel + "=" + h.opts.Report()}
+	err := kube.EachMetadata(ctx, h.opts.Client, removals, opts, func(obj *metav1.PartialObjectMetadata) error {
+		part := recordsPart
+		if obj.Labels[v1alpha1.ReasonLabel] == v1alpha1.ReasonBackup {
+			part = backupsPart
+		}
+		stored[part] = append(stored[part], storedRemoval{
+			name: obj.Name, resourceVersion: obj.ResourceVersion, uid: obj.UID, created: obj.CreationTimestamp.Time, size: part.sizeOf(&obj.ObjectMeta),
 		})
-		if len(stored) == maxPruneCandidates {
+		if count++; count == maxPruneCandidates {
 			return kube.ErrStop
 		}
 		return nil
@@ -67,7 +97,8 @@ func (h *History) prune(ctx context.Context) error {
 		return err
 	}
 
-	for _, r := range selectExcess(stored) {
+	excess := slices.Concat(selectExcess(stored[backupsPart], backupsPart.maxBytes), selectExcess(stored[recordsPart], recordsPart.maxBytes))
+	for _, r := range excess {
 		err := h.opts.Client.Delete(ctx, kube.Ref{Resource: v1alpha1.Removals, Name: r.name}, r.uid, r.resourceVersion)
 		if err != nil && !kube.IsNotFound(err) { // another agent may prune too
 			return err
@@ -76,26 +107,16 @@ func (h *History) prune(ctx context.Context) error {
 	return nil
 }
 
-// selectExcess returns the oldest Removals, without which the others fit in maxHistoryBytes. It sorts stored.
-func selectExcess(stored []storedRemoval) []storedRemoval {
+// selectExcess returns the oldest Removals, without which the others fit in maxBytes. It sorts stored.
+func selectExcess(stored []storedRemoval, maxBytes int) []storedRemoval {
 	slices.SortFunc(stored, func(a, b storedRemoval) int {
 		return cmp.Or(a.created.Compare(b.created), strings.Compare(a.name, b.name))
 	})
 	total := 0
 	for i, r := range slices.Backward(stored) {
-		if total += r.size; total > maxHistoryBytes {
+		if total += r.size; total > maxBytes {
 			return stored[:i+1]
 		}
 	}
 	return nil
-}
-
-// sizeOf returns the bytes that a Removal counts as. A false annotation can claim no more than the CRD allows.
-func sizeOf(meta *metav1.ObjectMeta) int {
-	size, _ := strconv.Atoi(meta.Annotations[v1alpha1.SizeAnnotation])
-	return min(max(size, minRemovalBytes), maxRemovalBytes)
-}
-
-func listOptions(report string) metav1.ListOptions {
-	return metav1.ListOptions{LabelSelector: v1alpha1.ReportLabel + "=" + report}
 }

@@ -6,7 +6,6 @@ import (
 	"compress/gzip"
 	"context"
 	"encoding/base64"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -14,6 +13,8 @@ import (
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
@@ -22,15 +23,22 @@ import (
 )
 
 const (
-	// maxSelectedBytes bounds the records that ReadHistory holds in memory. A history can expand to 4 GiB.
-	maxSelectedBytes = 64 << 20
+	// maxSelectedBytes bounds the records that ReadHistory holds in memory, and maxSelectedContentBytes the content of objects.
+	// A history can expand to 20 GiB.
+	maxSelectedBytes        = 64 << 20
+	maxSelectedContentBytes = 512 << 20
 	// entryOverhead is about what an entry costs in memory beyond its JSON.
 	entryOverhead = 100
+	// maxLeftOut bounds the objects that are remembered only so that selects sees each of them once.
+	maxLeftOut = 100_000
 )
 
 // HistoryRecords is the result of ReadHistory.
 type HistoryRecords struct {
+	// Records includes the content of each deleted object that has a backup.
 	Records []status.UndoRecord
+	// UnconfirmedObjects holds the objects in Records that have a backup, but no record that confirms their deletion.
+	UnconfirmedObjects sets.Set[types.UID]
 	// Problems names the Removals whose records are missing from Records.
 	Problems Problems
 	// PrunedBefore is when the history begins, if it is full and begins after the requested time. Otherwise, it is zero.
@@ -54,78 +62,187 @@ const removalPageSize = 50
 // ReadHistory returns the records since a time that selects accepts, from the Removals of the named SweepReport. It returns an
 // error only if they cannot be listed. A cluster without their CRD has an empty history.
 //
-// The Removals are untrusted. A damaged one is skipped. If the selected records exceed 64 MiB, the Removals that add the most
-// are skipped, so that a few forged ones cannot displace the others.
+// The Removals are untrusted. A damaged one is skipped. If the selected records exceed 64 MiB, or their objects 512 MiB, the Removals
+// that add the most are skipped, so that a few forged ones cannot displace the others.
 func ReadHistory(
 	ctx context.Context, client *kube.Client, report string, since time.Time, selects func(*status.UndoRecord) bool,
 ) (*HistoryRecords, error) {
-	type selection struct {
-		name    string
-		records []status.UndoRecord
-		size    int
+	r := &historyReader{
+		client: client, report: report, since: since, selects: selects,
+		deletions: map[types.UID]deletion{}, leftOut: sets.New[types.UID](),
 	}
+	records, err := r.readRecords(ctx)
+	if err != nil {
+		return nil, err
+	}
+	backups, err := r.readBackups(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r.join(records, backups)
+	return &r.result, nil
+}
+
+type historyReader struct {
+	client  *kube.Client
+	report  string
+	since   time.Time
+	selects func(*status.UndoRecord) bool
+
+	result HistoryRecords
+	// deletions has the objects of the selected records without entries, and leftOut those of the others.
+	deletions map[types.UID]deletion
+	leftOut   sets.Set[types.UID]
+}
+
+type deletion struct {
+	time        time.Time
+	isConfirmed bool
+}
+
+// removalRecords holds the selected records of one Removal.
+type removalRecords struct {
+	name        string
+	isConfirmed bool
+	records     []status.UndoRecord
+	size        int
+}
+
+func (r *historyReader) readRecords(ctx context.Context) ([]removalRecords, error) {
 	var (
-		result                     HistoryRecords
-		selections                 []selection
-		oldest                     time.Time
-		storedBytes, selectedBytes int
+		oldest      time.Time
+		storedBytes int
 	)
-	opts := listOptions(report)
-	opts.Limit = removalPageSize
-	err := kube.Each(ctx, client, removals, opts, func(r *encodedRemoval) error {
-		created := r.Metadata.CreationTimestamp.Time
-		storedBytes += sizeOf(&r.Metadata.ObjectMeta)
-		if oldest.IsZero() || created.Before(oldest) {
+	opens := func(meta *metav1.ObjectMeta) bool {
+		storedBytes += recordsPart.sizeOf(meta)
+		if created := meta.CreationTimestamp.Time; oldest.IsZero() || created.Before(oldest) {
 			oldest = created
 		}
-		if created.Before(since.Truncate(time.Second)) {
-			result.HasEarlier = true
+		r.result.HasEarlier = r.result.HasEarlier || r.isEarlier(meta)
+		return !r.isEarlier(meta)
+	}
+	selected, err := r.read(ctx, recordsPart, maxSelectedBytes, opens, func(record *status.UndoRecord) bool {
+		record.Manifest = nil // agents save none here, so it is forged
+		if record.Time.Before(r.since) {
+			r.result.HasEarlier = true
+			return false
+		}
+		isSelected := r.selects(record)
+		if !isSelected && len(record.Entries) == 0 && r.leftOut.Len() < maxLeftOut {
+			r.leftOut.Insert(types.UID(fmt.Sprintf("%.100s", record.Object.UID)))
+		}
+		return isSelected
+	})
+
+	if isFull := storedBytes > recordsPart.maxBytes-maxRemovalBytes; isFull && oldest.After(r.since) {
+		r.result.PrunedBefore = oldest
+	}
+	for _, removal := range selected {
+		for _, record := range removal.records {
+			if uid := record.Object.UID; len(record.Entries) == 0 && !r.deletions[uid].isConfirmed {
+				r.deletions[uid] = deletion{time: record.Time, isConfirmed: removal.isConfirmed}
+			}
+		}
+	}
+	return selected, err
+}
+
+// readBackups selects the content of the selected deletions, however long before them it was saved. It also selects content without
+// any record, because its agent may have died right after the deletion.
+func (r *historyReader) readBackups(ctx context.Context) ([]removalRecords, error) {
+	opens := func(meta *metav1.ObjectMeta) bool {
+		r.result.HasEarlier = r.result.HasEarlier || r.isEarlier(meta)
+		return len(r.deletions) > 0 || !r.isEarlier(meta)
+	}
+	return r.read(ctx, backupsPart, maxSelectedContentBytes, opens, func(record *status.UndoRecord) bool {
+		if record.Manifest == nil || len(record.Entries) > 0 {
+			return false
+		}
+		_, isDeleted := r.deletions[record.Object.UID]
+		return isDeleted || !record.Time.Before(r.since) && !r.leftOut.Has(record.Object.UID) && r.selects(record)
+	})
+}
+
+func (r *historyReader) isEarlier(removal *metav1.ObjectMeta) bool {
+	return removal.CreationTimestamp.Time.Before(r.since.Truncate(time.Second))
+}
+
+// join replaces the record of each deleted object with the newest backup of that object.
+func (r *historyReader) join(records, backups []removalRecords) {
+	contents := map[types.UID]status.UndoRecord{}
+	for _, removal := range backups {
+		for _, record := range removal.records {
+			if newest, found := contents[record.Object.UID]; !found || record.Time.After(newest.Time) {
+				contents[record.Object.UID] = record
+			}
+		}
+	}
+
+	for _, removal := range records {
+		for _, record := range removal.records {
+			_, hasContent := contents[record.Object.UID]
+			switch {
+			case len(record.Entries) > 0, !hasContent && removal.isConfirmed:
+				r.result.Records = append(r.result.Records, record)
+			case !hasContent:
+				r.result.Unconfirmed++
+			}
+		}
+	}
+	r.result.UnconfirmedObjects = sets.New[types.UID]()
+	for uid, content := range contents {
+		content.Time = cmp.Or(r.deletions[uid].time, content.Time)
+		r.result.Records = append(r.result.Records, content)
+		if !r.deletions[uid].isConfirmed {
+			r.result.UnconfirmedObjects.Insert(uid)
+		}
+	}
+}
+
+// read returns at most maxBytes of the records that selects accepts, from the Removals that opens accepts.
+func (r *historyReader) read(
+	ctx context.Context, part historyPart, maxBytes int, opens func(*metav1.ObjectMeta) bool, selects func(*status.UndoRecord) bool,
+) ([]removalRecords, error) {
+	var (
+		selected      []removalRecords
+		selectedBytes int
+	)
+	opts := part.listOptions(r.report)
+	opts.Limit = removalPageSize
+	err := kube.Each(ctx, r.client, removals, opts, func(removal *encodedRemoval) error {
+		if !opens(&removal.Metadata.ObjectMeta) {
 			return nil
 		}
-
-		s := selection{name: r.Metadata.Name}
-		err := decodeRemoval(r.Records, func(record *status.UndoRecord, size int) {
-			switch {
-			case record.Time.Before(since):
-				result.HasEarlier = true
-			case !selects(record):
-			case len(record.Entries) == 0 && r.Metadata.Labels[v1alpha1.ReasonLabel] == string(verdict.Unconfirmed):
-				result.Unconfirmed++
-			default:
+		s := removalRecords{name: removal.Metadata.Name, isConfirmed: removal.Metadata.Labels[v1alpha1.ReasonLabel] != string(verdict.Unconfirmed)}
+		err := part.decode(removal.Records, func(record *status.UndoRecord, size int) {
+			if selects(record) {
 				s.records = append(s.records, *record)
 				s.size += size + entryOverhead*len(record.Entries)
 			}
 		})
 		if err != nil {
-			result.Problems.Add(fmt.Errorf("the Removal %s is damaged: %w", s.name, err))
+			r.result.Problems.Add(fmt.Errorf("the Removal %s is damaged: %w", s.name, err))
 		} else if len(s.records) > 0 {
-			selections = append(selections, s)
+			selected = append(selected, s)
 			selectedBytes += s.size
 		}
 
-		for selectedBytes > maxSelectedBytes {
-			largest := slices.MaxFunc(selections, func(a, b selection) int { return cmp.Compare(a.size, b.size) })
-			selections = slices.DeleteFunc(selections, func(s selection) bool { return s.name == largest.name })
+		for selectedBytes > maxBytes {
+			largest := slices.MaxFunc(selected, func(a, b removalRecords) int { return cmp.Compare(a.size, b.size) })
+			selected = slices.DeleteFunc(selected, func(s removalRecords) bool { return s.name == largest.name })
 			selectedBytes -= largest.size
-			result.Problems.Add(fmt.Errorf("the Removal %s was skipped, because too many records match; select fewer with --node or --since", largest.name))
+			r.result.Problems.Add(fmt.Errorf("the Removal %s was skipped, because too many records match; select fewer with --node or --since", largest.name))
 		}
 		return nil
 	})
 	if err != nil && !apierrors.IsNotFound(err) {
 		return nil, kube.Explain(err)
 	}
-
-	for _, s := range selections {
-		result.Records = append(result.Records, s.records...)
-	}
-	if isFull := storedBytes > maxHistoryBytes-maxRemovalBytes; isFull && oldest.After(since) {
-		result.PrunedBefore = oldest
-	}
-	return &result, nil
+	return selected, nil
 }
 
-// decodeRemoval calls fn with each record in Removal.Records, and with the length of its line. It stops at the first error.
-func decodeRemoval(encoded string, fn func(record *status.UndoRecord, size int)) error {
+// decode calls fn with each record in Removal.Records, and with the length of its line. It stops at the first error.
+func (p historyPart) decode(encoded string, fn func(record *status.UndoRecord, size int)) error {
 	compressed, err := base64.StdEncoding.DecodeString(encoded)
 	if err != nil {
 		return err
@@ -134,12 +251,12 @@ func decodeRemoval(encoded string, fn func(record *status.UndoRecord, size int))
 	if err != nil {
 		return err
 	}
-	lines, err := io.ReadAll(io.LimitReader(decompressor, maxRecordBytes+1))
+	lines, err := io.ReadAll(io.LimitReader(decompressor, int64(p.maxRecordsBytes)+1))
 	if err != nil {
 		return err
 	}
-	if len(lines) > maxRecordBytes {
-		return errors.New("its records exceed 1 MiB")
+	if len(lines) > p.maxRecordsBytes {
+		return fmt.Errorf("its records exceed %d MiB", p.maxRecordsBytes>>20)
 	}
 
 	for line := range bytes.Lines(lines) {
@@ -147,41 +264,7 @@ func decodeRemoval(encoded string, fn func(record *status.UndoRecord, size int))
 		if err != nil {
 			return err
 		}
-		record.Manifest = nil // agents save none, so it is forged
 		fn(record, len(line))
 	}
 	return nil
-}
-
-// LastRemovalTime returns the time in the name of the newest Removal of the named SweepReport, or zero if there is none. It
-// ignores those with the reason Unconfirmed.
-func LastRemovalTime(ctx context.Context, client *kube.Client, report string) (last time.Time, err error) {
-	opts := listOptions(report)
-	opts.LabelSelector += "," + v1alpha1.ReasonLabel + "!=" + string(verdict.Unconfirmed)
-	err = kube.EachMetadata(ctx, client, removals, opts, func(obj *metav1.PartialObjectMetadata) error {
-		t, err := time.Parse(nameLayout, obj.Name[:min(len(obj.Name), len(nameLayout))])
-		if err != nil || t.After(obj.CreationTimestamp.Time) { // the name is untrusted
-			t = obj.CreationTimestamp.Time
-		}
-		if t.After(last) {
-			last = t
-		}
-		return nil
-	})
-	return last, err
-}
-
-// LastRecordTime returns the time of the newest record of a node with the given reason, in the history of any release, or zero
-// if there is none. It skips damaged Removals.
-func LastRecordTime(ctx context.Context, client *kube.Client, node string, reason verdict.Reason) (last time.Time, err error) {
-	opts := metav1.ListOptions{LabelSelector: v1alpha1.ReasonLabel + "=" + string(reason), Limit: removalPageSize}
-	err = kube.Each(ctx, client, removals, opts, func(r *encodedRemoval) error {
-		_ = decodeRemoval(r.Records, func(record *status.UndoRecord, _ int) {
-			if record.Node == node && record.Time.After(last) {
-				last = record.Time
-			}
-		})
-		return nil
-	})
-	return last, err
 }

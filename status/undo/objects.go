@@ -24,6 +24,8 @@ import (
 // apart from an object that a new node created. Its value is the UID of the deleted object.
 const restoringAnnotation = "unstale.dev/restoring"
 
+const noteUnconfirmed = "unconfirmed: an agent was about to delete it, but has not recorded that it did"
+
 var (
 	errObjectConflict = errors.New("an object with this name exists, and has different content")
 	errStatusConflict = errors.New("the object was created, but a controller has already written a new status")
@@ -83,11 +85,11 @@ func planObject(ctx context.Context, client *kube.Client, c *Change) error {
 	err := client.Get(ctx, c.Object.Ref(), current)
 	switch {
 	case kube.IsNotFound(err):
-		c.Manifest = want.Object
+		c.Manifest = mustMarshal(want.Object)
 	case err != nil:
 		return err
 	case isIncomplete(c, current):
-		c.Manifest = want.Object
+		c.Manifest = mustMarshal(want.Object)
 		c.Message = strings.TrimSuffix("an interrupted restoration is completed; "+c.Message, "; ")
 	case current.GetUID() == c.Object.UID, equality.Semantic.DeepEqual(withoutGeneratedFields(current).Object, want.Object):
 		c.State = Unchanged
@@ -100,7 +102,7 @@ func planObject(ctx context.Context, client *kube.Client, c *Change) error {
 // restoreObject creates the object with a new UID, and then restores its status, which a create request ignores. The
 // object carries restoringAnnotation until the last step, so that another run can resume after a failure.
 func restoreObject(ctx context.Context, client *kube.Client, c *Change) error {
-	obj := (&unstructured.Unstructured{Object: c.Manifest}).DeepCopy()
+	obj := c.newManifest()
 	annotations := obj.GetAnnotations()
 	if annotations == nil {
 		annotations = map[string]string{}
@@ -120,7 +122,7 @@ func restoreObject(ctx context.Context, client *kube.Client, c *Change) error {
 	// If a controller has written a status, another run could not do better, so the restoration is finished anyway.
 	var statusConflict error
 	err = patchIncomplete(ctx, client, c, "status", func(current *unstructured.Unstructured) []document.Operation {
-		savedStatus := c.Manifest["status"]
+		savedStatus := obj.Object["status"]
 		if savedStatus == nil || equality.Semantic.DeepEqual(savedStatus, current.Object["status"]) {
 			return nil
 		}

@@ -27,6 +27,8 @@ type Options struct {
 	Targets []status.Target
 	// CreateObjects allows deleted objects to be created again.
 	CreateObjects bool
+	// UnconfirmedObjects holds the objects that no record confirms to have been deleted by unstale.
+	UnconfirmedObjects sets.Set[types.UID]
 }
 
 // State is the state of a Change.
@@ -54,7 +56,7 @@ type Change struct {
 	// Entries lists the entries that are added.
 	Entries []status.RemovedEntry `json:"entries,omitempty"`
 	// Manifest is the object that is created.
-	Manifest map[string]any `json:"manifest,omitempty"`
+	Manifest json.RawMessage `json:"manifest,omitempty"`
 
 	// sources holds the valid records, newest first.
 	sources []source
@@ -74,6 +76,8 @@ const noteSuperseded = "an older record with different content is ignored"
 
 func (c *Change) restoresObject() bool { return c.Path == "" }
 
+func (c *Change) createsObject() bool { return c.State == Pending && c.restoresObject() }
+
 func (c *Change) subresource() string { return c.sources[0].target.Subresource() }
 
 func (c *Change) fail(err error) {
@@ -86,16 +90,21 @@ func (c *Change) fail(err error) {
 type Plan struct {
 	// Changes is sorted by object, path and node.
 	Changes []*Change
-	// Skipped is the number of records without content. Agents write those for deleted objects, and for actions on Nodes.
+	// Skipped is the number of records without content. Those are actions on Nodes, and deletions without a backup.
 	Skipped int
 
 	client *kube.Client
 }
 
+// IsRestorable reports whether a record has the content that was removed.
+func IsRestorable(record status.UndoRecord) bool {
+	return len(record.Entries) > 0 || record.Manifest != nil
+}
+
 // NewPlan validates the records and compares them with the cluster. It writes nothing. The result depends neither on
 // the order of the records nor on duplicates. If an entry or object was removed more than once, the last removal wins.
 func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoRecord, opts Options) *Plan {
-	restorable := slices.DeleteFunc(slices.Clone(records), func(r status.UndoRecord) bool { return len(r.Entries) == 0 && r.Manifest == nil })
+	restorable := slices.DeleteFunc(slices.Clone(records), func(r status.UndoRecord) bool { return !IsRestorable(r) })
 	p := &Plan{Changes: collectChanges(restorable, &opts), Skipped: len(records) - len(restorable), client: client.WithFieldManager(fieldManager)}
 	for _, group := range p.pendingGroups() {
 		first := group[0]
@@ -108,6 +117,8 @@ func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoReco
 			first.fail(err)
 		} else if first.State == Pending && !opts.CreateObjects {
 			first.fail(errNoCreate)
+		} else if first.State == Pending && opts.UnconfirmedObjects.Has(first.Object.UID) {
+			first.Message = strings.TrimSuffix(noteUnconfirmed+"; "+first.Message, "; ")
 		}
 	}
 	return p
@@ -132,6 +143,21 @@ func (p *Plan) Apply(ctx context.Context) {
 			first.State = Restored
 		}
 	}
+}
+
+// PendingObjects returns the record of each object that Apply would create.
+func (p *Plan) PendingObjects() (records []status.UndoRecord) {
+	for _, c := range p.Changes {
+		if c.createsObject() {
+			records = append(records, *c.sources[0].UndoRecord)
+		}
+	}
+	return records
+}
+
+// DropPendingObjects removes those objects from the plan.
+func (p *Plan) DropPendingObjects() {
+	p.Changes = slices.DeleteFunc(p.Changes, (*Change).createsObject)
 }
 
 // Count returns the number of changes in a state.

@@ -2,7 +2,6 @@ package undo
 
 import (
 	"bytes"
-	"compress/gzip"
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
@@ -452,14 +451,6 @@ func TestDiffEntries(t *testing.T) {
 	}
 }
 
-func compress(data []byte) []byte {
-	var out bytes.Buffer
-	w, _ := gzip.NewWriterLevel(&out, gzip.BestSpeed)
-	w.Write(data)
-	w.Close()
-	return out.Bytes()
-}
-
 // FuzzUndo verifies that no input can write outside of the targets, or alter existing data. It takes the input as an undo
 // file, as the records of a Removal, and as what those decompress to.
 //
@@ -498,9 +489,9 @@ func FuzzUndo(f *testing.F) {
 		}
 		for _, compressed := range [][]byte{input, compress(input)} {
 			decoded := 0
-			_ = decodeRemoval(base64.StdEncoding.EncodeToString(compressed), func(record *status.UndoRecord, size int) {
-				if decoded += size; decoded > maxRecordBytes || record.Manifest != nil {
-					t.Fatalf("got %d bytes from a Removal, and the manifest %s", decoded, record.Manifest)
+			_ = recordsPart.decode(base64.StdEncoding.EncodeToString(compressed), func(record *status.UndoRecord, size int) {
+				if decoded += size; decoded > maxRecordBytes {
+					t.Fatalf("got %d bytes from a Removal", decoded)
 				}
 				records = append(records, *record)
 			})

@@ -42,7 +42,6 @@ var objectsConfig = map[string]any{
 	"gracePeriod": objectsGracePeriod.String(),
 	"maxRemovals": 4500,
 	"maxStale":    "100%", // do not delay the deletions when most objects are stale
-	"report":      map[string]any{"name": ""},
 	"objects": []any{map[string]any{
 		"name":     "nfd-features",
 		"resource": map[string]any{"group": apiserver.NodeFeatures.Group, "version": "v1alpha1", "resource": "nodefeatures"},

@@ -99,7 +99,7 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 		summary.LastRemovalTime = last
 	}
 	if !summary.LastRemovalTime.IsZero() {
-		list := []string{"get", v1alpha1.Removals.GroupResource().String(), "-l", v1alpha1.ReportLabel + "=" + summary.Name}
+		list := []string{"get", v1alpha1.Removals.GroupResource().String(), "-l", undo.RemovalSelector(summary.Name)}
 		summary.Hints = append(summary.Hints, printer.Hint{Description: "List all removals", Command: o.suggestKubectl(cmd, list)})
 	}
 	if err := printer.Print(cmd.OutOrStdout(), o.output, summary); err != nil {

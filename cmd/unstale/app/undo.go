@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/common/model"
 	"github.com/spf13/cobra"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/config"
@@ -45,9 +46,10 @@ or of --config, are written, and only in the cluster and the objects that the
 records came from. Existing data is never overwritten, so this command is safe
 to repeat. It prints the content of each write, and asks for confirmation.
 
-Objects are created only from an undo file, and only with --create-objects. Use
-that flag only if you trust the machine that wrote the file. Agents do not save
-the content of the objects that they delete, so those cannot be restored.
+Deleted objects are created only with --create-objects. Root on any node can
+forge one in the history, so --since creates them only after it has shown each
+manifest and asked. With --yes, or for more than ten objects, it writes them to
+an undo file instead, which you can review and then restore.
 
 The exit code is 1 if anything could not be restored.`,
 		Example: `  unstale undo --since 12h --node worker-7 --config configmap:unstale/unstale
@@ -132,13 +134,18 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		return fmt.Errorf("identify the cluster: %w", err)
 	}
 	plan := undo.NewPlan(cmd.Context(), client, input.records, undo.Options{
-		ClusterUID:    clusterUID,
-		Targets:       restorableTargets(cfg),
-		CreateObjects: o.createObjects,
+		ClusterUID:         clusterUID,
+		Targets:            restorableTargets(cfg),
+		CreateObjects:      o.createObjects || !hasFile, // reviewObjects decides about those of the history
+		UnconfirmedObjects: input.unconfirmedObjects,
 	})
-	header := o.newHeader("Undo", client.Config().Host)
-	header.Warnings = slices.Concat(input.problems.Messages(), input.warnings, warnOfAgents(cmd.Context(), client, plan, reports, reportsErr))
-	return o.confirmAndApply(cmd, plan, header, input.problems.Count)
+	review := printer.Undo{Header: o.newHeader("Undo", client.Config().Host)}
+	review.Warnings = slices.Concat(input.problems.Messages(), input.warnings, warnOfAgents(cmd.Context(), client, plan, reports, reportsErr))
+	if !hasFile {
+		o.reviewObjects(cmd, plan, &review)
+	}
+	review.Changes, review.Skipped = plan.Changes, plan.Skipped
+	return o.confirmAndApply(cmd, plan, &review, input.problems.Count)
 }
 
 // recordFilter applies --node and --namespace to undo records, and counts those that it leaves out.
@@ -213,6 +220,8 @@ type undoInput struct {
 	records  []status.UndoRecord
 	problems undo.Problems
 	warnings []string // unlike problems, these do not affect the exit code
+
+	unconfirmedObjects sets.Set[types.UID]
 }
 
 func (o *undoOptions) readFile(cmd *cobra.Command, name string, selects func(*status.UndoRecord) bool) (*undoInput, error) {
@@ -264,6 +273,8 @@ func (o *undoOptions) readHistory(
 		name:     fmt.Sprintf("the history of SweepReport %s since %s", report, since.UTC().Format(time.RFC3339)),
 		records:  history.Records,
 		problems: history.Problems,
+
+		unconfirmedObjects: history.UnconfirmedObjects,
 	}
 	if !history.PrunedBefore.IsZero() {
 		start := history.PrunedBefore.UTC().Format(time.RFC3339)
@@ -277,8 +288,8 @@ func (o *undoOptions) readHistory(
 			printer.Count(history.Unconfirmed, "attempt")))
 	}
 
-	// If there is no entry to restore, and --namespace does not explain that, say where else the removal may be recorded.
-	if filter.outsideNamespace > 0 || slices.ContainsFunc(input.records, func(r status.UndoRecord) bool { return len(r.Entries) > 0 }) {
+	// If there is nothing to restore, and --namespace does not explain that, say where else the removal may be recorded.
+	if filter.outsideNamespace > 0 || slices.ContainsFunc(input.records, undo.IsRestorable) {
 		return input, nil
 	}
 	if len(input.records) == 0 && o.configFile == "" && len(input.warnings) == 0 {
@@ -289,15 +300,15 @@ func (o *undoOptions) readHistory(
 	}
 	input.warnings = append(input.warnings,
 		"the history does not have the removals of a sweep; to restore those, pass its undo file instead of --since",
-		"if an agent has crashed, its last removals are only in its log; see docs/tasks/undo-removals.md#restore-from-a-log")
+		"if an agent has crashed, the last entries that it removed are only in its log; see docs/tasks/undo-removals.md#restore-from-a-log")
 	return input, nil
 }
 
 // confirmAndApply returns nil if the user declines. Otherwise, it returns an error if a change cannot be restored or the
 // input has problems.
-func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, header printer.Header, problems int) error {
+func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, review *printer.Undo, problems int) error {
 	// The changes are shared with the plan, so the result reflects their states after Apply.
-	result := &printer.UndoSummary{Undo: printer.Undo{Header: header, Changes: plan.Changes, Skipped: plan.Skipped}}
+	result := &printer.UndoSummary{Undo: *review}
 	for _, change := range plan.Changes {
 		if change.State == undo.Pending {
 			result.Attempted = append(result.Attempted, change)
@@ -315,7 +326,7 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, heade
 		for _, change := range result.Attempted {
 			restored.Add(max(len(change.Entries), 1), change.Path == "")
 		}
-		question := fmt.Sprintf("Restore %s in context %s?", printer.Describe(restored), header.Context)
+		question := fmt.Sprintf("Restore %s in context %s?", printer.Describe(restored), review.Context)
 		approved, err := o.confirm(cmd, question)
 		if err != nil || !approved {
 			return err
@@ -332,6 +343,9 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, heade
 	}
 	if failed := plan.Count(undo.Failed) + plan.Skipped + problems; failed > 0 {
 		return fmt.Errorf("%s cannot be undone", printer.Count(failed, "removal"))
+	}
+	if review.Withheld > 0 {
+		return fmt.Errorf("left out %s", printer.Count(review.Withheld, "deleted object"))
 	}
 	return nil
 }

@@ -44,8 +44,8 @@ func (f *fixture) createRemoval(report, name string, size int, records []byte) {
 		encoded, f.namespace, name, v1alpha1.ReportLabel, report, v1alpha1.SizeAnnotation, size))
 }
 
-// TestUndoFromHistory kills an agent once it has removed entries and an object. Its history must list them, restore the
-// entries exactly, and have no content of the object. The log is an audit trail at every level.
+// TestUndoFromHistory kills an agent once it has removed entries and an object. Its history must list them, and restore the
+// entries exactly. The log is an audit trail at every level, and has no content of the object.
 func TestUndoFromHistory(t *testing.T) {
 	f := newFixture(t)
 	installOnce(t, f.server, deploy.RemovalCRD)
@@ -83,7 +83,8 @@ objects:
 	agent.Process.Kill()
 	agent.Wait()
 	f.expectKeys(liveKeys)
-	result{stdout: rows}.expect(t, exitOK, "TIME widgets NodeNotFound 1 NAMESPACE/gone-a gone-a n0 NAMESPACE\n", "TIME nri NodeNotFound ", " NAMESPACE/default gone-")
+	result{stdout: rows}.expect(t, exitOK, "TIME widgets NodeNotFound 1 NAMESPACE/gone-a gone-a n0 NAMESPACE\n", "TIME widgets Backup 0 NAMESPACE/gone-a  n0 NAMESPACE\n",
+		"TIME nri NodeNotFound ", " NAMESPACE/default gone-")
 	result{stderr: log.String()}.expect(t, exitOK, `"removing"`, `"deleting"`).expectAbsent(t, agentStartedMessage, "confidential", "kubectl")
 	f.run("undo", writeFile(t, log.String()), "--yes").expect(t, exitUsage, "pass --since instead")
 
@@ -91,12 +92,12 @@ objects:
 	f.server.Delete(t, v1alpha1.SweepReports, "", f.namespace)
 	f.createReport()
 	r := runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig)
-	result{stdout: f.normalize(r.stdout)}.expect(t, exitOK, "Last removal: TIME (", "kubectl get removals.unstale.dev -l unstale.dev/report=NAMESPACE")
+	result{stdout: f.normalize(r.stdout)}.expect(t, exitOK, "Last removal: TIME (", "kubectl get removals.unstale.dev -l 'unstale.dev/report=NAMESPACE,unstale.dev/reason!=Backup'")
 
 	f.run("undo", "--since=1ns", "--yes").expect(t, exitUsage, "no matching undo records")
 	r = f.run("undo", "--since=1h", "--node=gone-b", "--yes").expect(t, exitOK, "1 restored")
 	result{stdout: f.normalize(r.stdout)}.expect(t, exitOK, "# gone-b: removed at TIME\n")
-	f.run("undo", "--since=1h", "--yes", "--create-objects").expect(t, exitFailed, "1 skipped", "2 restored, 1 unchanged, 1 not restored")
+	f.run("undo", "--since=1h", "--yes").expect(t, exitFailed, "add --create-objects", "2 restored, 1 unchanged, 1 not restored")
 	framework.Equal(t, asYAML(t, f.getPolicyObject().Object["status"]), before)
 	framework.Equal(t, f.widgetNames(crd), "")
 }

@@ -282,10 +282,7 @@ func TestStreamReplacesInvalidUTF8(t *testing.T) {
 
 // TestOutputIsLinear verifies that neither deep nesting nor one huge cell multiplies the size of the output.
 func TestOutputIsLinear(t *testing.T) {
-	manifest := map[string]any{"hostPID": true}
-	for range 3000 {
-		manifest = map[string]any{"a": []any{manifest}, "b": `]"]`}
-	}
+	manifest := []byte(strings.Repeat(`{"a":[`, 3000) + `{"hostPID":true}` + strings.Repeat(`],"b":"]\"]"}`, 3000))
 	deep := &Undo{Changes: []*undo.Change{{State: undo.Pending, Manifest: manifest}}}
 	wide := &Status{Report: &v1alpha1.SweepReportStatus{Targets: make([]v1alpha1.TargetStatus, 100)}}
 	wide.Report.Targets[0].Name = strings.Repeat("n", 50000) + "hostPID"

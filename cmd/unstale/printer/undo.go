@@ -1,7 +1,6 @@
 package printer
 
 import (
-	"encoding/json"
 	"fmt"
 	"strings"
 	"time"
@@ -19,6 +18,11 @@ type Undo struct {
 	Changes []*undo.Change `json:"changes"`
 	// Skipped is the number of deleted objects and actions on Nodes whose records cannot restore anything.
 	Skipped int `json:"skipped,omitempty"`
+	// Withheld is the number of objects from the history that are left out, because they need a review. ObjectsFile is the undo
+	// file to which they were written, if any.
+	Withheld    int    `json:"withheld,omitempty"`
+	ObjectsFile string `json:"objectsFile,omitempty"`
+	Hints       []Hint `json:"-"`
 }
 
 // WriteText shows the content of every pending write, followed by the changes that cannot be restored and the totals.
@@ -33,12 +37,17 @@ func (u *Undo) WriteText(out *Buffer) {
 
 	writeFailures(out, u.Changes)
 	if u.Skipped > 0 {
-		out.Printf("Cannot restore deleted objects or changed Nodes, because agents do not save their content: %d skipped. "+
-			"\"kubectl get removals\" lists them.\n", u.Skipped)
+		out.Printf("Cannot restore changed Nodes, or objects without a backup, such as Secrets and those whose backup has expired: "+
+			"%d skipped. \"kubectl get removals\" lists them.\n", u.Skipped)
 	}
 	u.writeWarnings(out)
 	counts := countStates(u.Changes)
-	out.Printf("%d to restore, %d unchanged, %d cannot be restored.\n", counts[undo.Pending], counts[undo.Unchanged], counts[undo.Failed]+u.Skipped)
+	out.Printf("%d to restore, %d unchanged, %d cannot be restored", counts[undo.Pending], counts[undo.Unchanged], counts[undo.Failed]+u.Skipped)
+	if u.Withheld > 0 {
+		out.Printf(", %d left out", u.Withheld)
+	}
+	out.Printf(".\n")
+	writeHints(out, u.Hints)
 }
 
 // writeChanges writes the pending changes as a diff, in which consecutive changes to one location share a heading.
@@ -48,12 +57,12 @@ func writeChanges(out *Buffer, changes []*undo.Change) {
 		switch {
 		case change.State == undo.Unchanged && change.Message != "":
 			out.Printf("Unchanged: %s, node %s: %s\n",
-				describeObject(change.Object), Quote(change.Node), change.Message)
+				DescribeObject(change.Object), Quote(change.Node), change.Message)
 			currentHeading = "" // this line interrupts the diff, so the next pending change needs its heading again
 		case change.State == undo.Pending:
-			heading := fmt.Sprintf("Add to %s, %s:", describeObject(change.Object), change.Path)
+			heading := fmt.Sprintf("Add to %s, %s:", DescribeObject(change.Object), change.Path)
 			if change.Path == "" {
-				heading = fmt.Sprintf("Create %s:", describeObject(change.Object))
+				heading = fmt.Sprintf("Create %s:", DescribeObject(change.Object))
 			}
 			if heading != currentHeading {
 				out.Printf("%s\n", heading)
@@ -73,8 +82,7 @@ func writeChanges(out *Buffer, changes []*undo.Change) {
 				out.Printf("  + %s\n", line)
 			}
 			if change.Manifest != nil {
-				manifest, _ := json.Marshal(change.Manifest) // cannot fail, because it was decoded from JSON
-				for line := range strings.SplitSeq(indentJSON(manifest), "\n") {
+				for line := range strings.SplitSeq(indentJSON(change.Manifest), "\n") {
 					out.Printf("  + %s\n", line)
 				}
 			}
@@ -93,7 +101,7 @@ type UndoSummary struct {
 func (u *UndoSummary) WriteText(out *Buffer) {
 	writeFailures(out, u.Attempted)
 	counts := countStates(u.Changes)
-	out.Printf("%d restored, %d unchanged, %d not restored.\n", counts[undo.Restored], counts[undo.Unchanged], counts[undo.Failed]+u.Skipped)
+	out.Printf("%d restored, %d unchanged, %d not restored.\n", counts[undo.Restored], counts[undo.Unchanged], counts[undo.Failed]+u.Skipped+u.Withheld)
 	if counts[undo.Restored] > 0 {
 		out.Printf("Agents that enforce the target will remove stale state again, unless the object has the annotation %s=true.\n", document.KeepAnnotation)
 	}
@@ -104,7 +112,7 @@ func writeFailures(out *Buffer, changes []*undo.Change) {
 		if change.State != undo.Failed {
 			continue
 		}
-		location := describeObject(change.Object)
+		location := DescribeObject(change.Object)
 		if change.Path != "" {
 			location += ", " + change.Path
 		}
@@ -120,8 +128,8 @@ func countStates(changes []*undo.Change) map[undo.State]int {
 	return counts
 }
 
-// describeObject returns the resource and name of an object, such as "gpupools.acme.io default/main".
-func describeObject(object status.ObjectRef) string {
+// DescribeObject returns the resource and name of an object, such as "gpupools.acme.io default/main".
+func DescribeObject(object status.ObjectRef) string {
 	resource := object.Ref().Resource.GroupResource().String()
 	return resource + " " + cache.NewObjectName(object.Namespace, object.Name).String()
 }

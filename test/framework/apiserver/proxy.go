@@ -125,7 +125,7 @@ func (p *Proxy) As(user string) *rest.Config { return impersonate(p.Config(), us
 // Kubeconfig writes Config to a temporary file and returns its path.
 func (p *Proxy) Kubeconfig(t testing.TB) string {
 	t.Helper()
-	return writeKubeconfig(t, p.Config())
+	return WriteKubeconfig(t, p.Config())
 }
 
 // SetFault sets the function that selects faults for subsequent requests. nil disables fault injection.

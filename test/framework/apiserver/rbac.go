@@ -192,9 +192,9 @@ func newAccessReviewSpec(user string, rule rbacv1.PolicyRule) (map[string]any, e
 	return map[string]any{"user": user, "resourceAttributes": attributes}, nil
 }
 
-// writeKubeconfig writes the address, token and impersonation settings of c to a temporary kubeconfig, and returns its
+// WriteKubeconfig writes the address, token and impersonation settings of c to a temporary kubeconfig, and returns its
 // path.
-func writeKubeconfig(t testing.TB, c *rest.Config) string {
+func WriteKubeconfig(t testing.TB, c *rest.Config) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "kubeconfig")
 	config := clientcmdapi.NewConfig()

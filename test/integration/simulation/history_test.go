@@ -18,6 +18,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent"
@@ -50,11 +51,13 @@ func (s *apiServer) createRemoval(req request, body []byte) error {
 	return nil
 }
 
-// listRemovals takes a selector of the form KEY=VALUE, or an empty one.
-func (s *apiServer) listRemovals(selector string) (list []*v1alpha1.Removal) {
-	key, value, _ := strings.Cut(selector, "=")
+func (s *apiServer) listRemovals(labelSelector string) (list []*v1alpha1.Removal) {
+	selector, err := labels.Parse(labelSelector)
+	if err != nil {
+		s.Fatal(err)
+	}
 	for _, name := range sortedKeys(s.removals) {
-		if s.removals[name].Labels[key] == value {
+		if selector.Matches(labels.Set(s.removals[name].Labels)) {
 			list = append(list, s.removals[name])
 		}
 	}
@@ -581,5 +584,30 @@ func TestHistoryBatches(t *testing.T) {
 		s.advance(3 * time.Minute)
 		expectSaved(slices.Repeat([]int{1}, 16)...)
 		framework.Equal(s, check(), nil)
+	})
+}
+
+// TestBackupsHaveTheirOwnBudget fills both parts of the history, and then lets an agent save and prune.
+func TestBackupsHaveTheirOwnBudget(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		add := func(reason string, names []string) {
+			for _, name := range names {
+				removal := &v1alpha1.Removal{ObjectMeta: f.newMeta("", name)}
+				removal.CreationTimestamp = metav1.Now()
+				removal.Labels = map[string]string{v1alpha1.ReportLabel: "unstale", v1alpha1.ReasonLabel: reason}
+				removal.Annotations = map[string]string{v1alpha1.SizeAnnotation: strconv.Itoa(1 << 20)}
+				f.removals[name] = removal
+				f.advance(time.Second)
+			}
+		}
+		records, backups := numbered("record", 31), numbered("backup", 70)
+		add(string(verdict.NodeNotFound), records)
+		add(v1alpha1.ReasonBackup, backups)
+		f.startCluster(1)
+		f.expectCleanup()
+		f.advance(time.Minute)
+
+		isGone := func(name string) bool { return f.removals[name] == nil }
+		framework.Equal(f, slices.DeleteFunc(slices.Concat(records, backups), isGone), slices.Concat(records, backups[6:]))
 	})
 }

@@ -46,8 +46,10 @@ spec:
       openAPIV3Schema:
         description: Removal records what one agent removed from one target, for one
           reason, within a few seconds. It is never updated. Together, the Removals
-          are the history, which "unstale undo --since" restores from. Agents delete
-          the oldest once the history exceeds 32 MiB.
+          are the history, which "unstale undo --since" restores from. One with the
+          reason Backup instead holds objects that the agent was about to delete.
+          Agents delete the oldest once the backups exceed 64 MiB, or the others 32
+          MiB.
         properties:
           agent:
             description: Agent is the name of the node whose agent made the removals.
@@ -61,8 +63,8 @@ spec:
               More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
             type: string
           count:
-            description: Count is the number of records. There is one for each node
-              and object.
+            description: Count is the number of removals, of which there is one for
+              each node and object. It is 0 for a backup.
             format: int64
             type: integer
           kind:
@@ -88,13 +90,14 @@ spec:
           reason:
             description: Reason is NodeNotFound or AgentStopped. For node recovery,
               it is NodeTainted, NodeUntainted or NodeDeleted. It is Unconfirmed if
-              the agent could not find out whether its write was applied.
+              the agent could not find out whether its write was applied, and Backup
+              if the records hold the content of objects.
             maxLength: 63
             type: string
           records:
             description: Records is an undo file of at most 1 MiB, compressed with
-              gzip. It has the removed entries, but never the content of a deleted
-              object.
+              gzip. It has the removed entries. Only a backup has the content of objects,
+              of up to 4 MiB.
             format: byte
             maxLength: 1400000
             type: string

@@ -1,0 +1,106 @@
+package objects
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/status"
+)
+
+var (
+	secrets = corev1.Resource("secrets")
+
+	errModified = errors.New("the object was modified after it was read")
+	errSkipped  = errors.New("too many other objects have failed")
+)
+
+// backsUp is false for Secrets, because whoever may list Removals could read them there.
+func (s *Store) backsUp() bool {
+	return s.undo.Backup != nil && s.target.Resource.GroupResource() != secrets
+}
+
+// BackUp stores the content of the objects, if the undo log has a Backup. It returns those that may now be deleted. The outcomes of
+// the others, and the error, are like those of Remove.
+func (s *Store) BackUp(ctx context.Context, items []*status.Item) (stored []*status.Item, outcomes map[string]verdict.Decision, err error) {
+	outcomes = map[string]verdict.Decision{}
+	if !s.backsUp() {
+		return items, outcomes, nil
+	}
+
+	var failures atomic.Int32
+	results := s.undo.Backup.Save(ctx, items, func(ctx context.Context, item *status.Item) (status.UndoRecord, error) {
+		if ctx.Err() != nil || failures.Load() >= maxFailures {
+			return status.UndoRecord{}, errSkipped
+		}
+		record, err := s.readForBackup(ctx, item)
+		if _, isFailure := outcomeOf(err, verdict.NodeNotFound); isFailure && affectsAll(err) {
+			failures.Add(maxFailures)
+		} else if isFailure {
+			failures.Add(1)
+		}
+		return record, err
+	})
+
+	for _, item := range items {
+		switch result := results[item.ID]; {
+		case result == nil:
+			stored = append(stored, item)
+		case errors.Is(result, errSkipped):
+		case errors.Is(result, status.ErrTooLarge):
+			outcomes[item.ID] = s.keepTooLarge(item)
+		default:
+			result = fmt.Errorf("%s was not deleted: %w", s.refOf(item), result)
+			var isFailure bool
+			if outcomes[item.ID], isFailure = outcomeOf(result, verdict.NodeNotFound); isFailure {
+				err = cmp.Or(err, result)
+			}
+		}
+	}
+	return stored, outcomes, status.DiagnoseNotServed(ctx, s.client, &s.target, err)
+}
+
+// readForBackup first tries the deletion in a dry run, so that an object that cannot be deleted takes no room in the history.
+func (s *Store) readForBackup(ctx context.Context, item *status.Item) (status.UndoRecord, error) {
+	record := s.undo.Stamp(s.target.NewUndoRecord(item))
+	err := s.client.WithDryRun().Delete(ctx, s.refOf(item), item.Object.UID, item.Object.ResourceVersion)
+	if err == nil {
+		record.Manifest, err = s.getManifest(ctx, item)
+	}
+	return record, err
+}
+
+func (s *Store) keepTooLarge(item *status.Item) verdict.Decision {
+	const format = "%v, so it could not be restored; to save it in a file and delete it, run: unstale sweep %s --node %s"
+	return verdict.Keep.Because(verdict.TooLargeForHistory, fmt.Sprintf(format, status.ErrTooLarge, s.target.Name, item.Node))
+}
+
+// getManifest returns the JSON of the item's version of the object, without managedFields. It decodes no more than it must, because
+// an object can be large.
+func (s *Store) getManifest(ctx context.Context, item *status.Item) (json.RawMessage, error) {
+	var object, metadata map[string]json.RawMessage
+	if err := s.client.Get(ctx, s.refOf(item), &object); err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(object["metadata"], &metadata); err != nil {
+		return nil, fmt.Errorf("decode the metadata: %w", err)
+	}
+	delete(metadata, "managedFields")
+	object["metadata"], _ = json.Marshal(metadata) // cannot fail for decoded JSON
+
+	var read metav1.ObjectMeta
+	if err := json.Unmarshal(object["metadata"], &read); err != nil {
+		return nil, fmt.Errorf("decode the metadata: %w", err)
+	}
+	if read.UID != item.Object.UID || read.ResourceVersion != item.Object.ResourceVersion {
+		return nil, errModified
+	}
+	return json.Marshal(object)
+}
