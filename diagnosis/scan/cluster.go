@@ -21,6 +21,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/status/objects"
 )
 
 // concurrency limits the resources that are searched at once. Each list holds one object in memory.
@@ -53,9 +54,8 @@ type Options struct {
 	// Node, if set, limits the result to this name, whether or not it is or was a Node's. Discovery then
 	// needs as little evidence as Find does.
 	Node string
-	// Resources and FailedGroups are the results of kube.Client.PreferredResources.
-	Resources    []kube.APIResource
-	FailedGroups map[string]error
+	// Resources is the result of kube.Client.PreferredResources.
+	Resources []kube.APIResource
 	// Unreadable has the API groups and resources that are already known to belong in Result.NotChecked.
 	Unreadable map[string]error
 	// Exclude lists the resources that are not searched. Their targets are still evaluated.
@@ -319,9 +319,7 @@ func (s *search) searchResources(ctx context.Context) error {
 			return err
 		}
 	}
-	owners := sync.OnceValue(func() *storageOwners {
-		return findStorageOwners(ctx, s.client, s.Resources, s.FailedGroups, s.Namespace)
-	})
+	owners := lazyStorageOwners(ctx, s.client, s.Namespace)
 	for i, resource := range resources {
 		if s.Node == "" {
 			s.addGuesses(resource, locations[i])
@@ -389,13 +387,13 @@ func (s *search) addGuesses(resource kube.APIResource, locations []Location) {
 
 // addGuessesOfNode adds the locations that have exactly the name in Options.Node. It calls owners only for a guess about
 // whole objects.
-func (s *search) addGuessesOfNode(resource kube.APIResource, locations []Location, owners func() *storageOwners) {
+func (s *search) addGuessesOfNode(resource kube.APIResource, locations []Location, owners func() *objects.StorageOwners) {
 	if o := s.Tracker.Lookup(s.Node); o.Exists() || o.PrefixOf != "" || o.AmbiguousIP {
 		return // the name may be that of an existing Node
 	}
 	for i := range locations {
 		if l := &locations[i]; l.needsStorageCheck() && l.Entries[s.Node] > 0 {
-			l.StorageRisk, l.StorageCheckFailed = owners().risk(resource, l.wantedObjects(resource)...)
+			l.StorageRisk, l.StorageCheckFailed = storageRisk(owners(), resource, l.wantedObjects(resource)...)
 		}
 	}
 	// init generates the targets of all locations at once.

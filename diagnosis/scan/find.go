@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"sync"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -43,11 +42,8 @@ type FindResult struct {
 // Find lists the Nodes and a resource, and returns the locations that appear to hold node names. It stops early after
 // 64 MiB, or if the resource has too many distinct names. It needs one existing Node fewer than Cluster does, because
 // the user has chosen the resource. It also includes the names that appear to be correct, because a target would cover them.
-// reportOnly lists those of all built-in presets. served and failedGroups are the results of kube.Client.PreferredResources.
-func Find(
-	ctx context.Context, client *kube.Client, resource kube.APIResource, scope Scope, reportOnly []ReportOnly,
-	served []kube.APIResource, failedGroups map[string]error,
-) (FindResult, error) {
+// reportOnly lists those of all built-in presets.
+func Find(ctx context.Context, client *kube.Client, resource kube.APIResource, scope Scope, reportOnly []ReportOnly) (FindResult, error) {
 	tracker := liveness.NewTracker(client, nil)
 	nodes, err := ReadNodes(ctx, tracker)
 	if err != nil {
@@ -59,10 +55,10 @@ func Find(
 		return FindResult{}, kube.Explain(err)
 	}
 	locations := t.locations(initQuery)
-	owners := sync.OnceValue(func() *storageOwners { return findStorageOwners(ctx, client, served, failedGroups, scope.Namespace) })
+	owners := lazyStorageOwners(ctx, client, scope.Namespace)
 	for i := range locations {
 		if l := &locations[i]; l.needsStorageCheck() {
-			l.StorageRisk, l.StorageCheckFailed = owners().risk(resource)
+			l.StorageRisk, l.StorageCheckFailed = storageRisk(owners(), resource)
 		}
 	}
 	return FindResult{Locations: locations, Complete: !t.incomplete}, ctx.Err()

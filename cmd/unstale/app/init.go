@@ -61,7 +61,7 @@ func runInit(cmd *cobra.Command, resourceName string, o *targetOptions, output p
 	if err := checkDiscoverable(resource, o.scope()); err != nil {
 		return err
 	}
-	found, err := scan.Find(cmd.Context(), client, resource, o.scope(), reportOnlyTargets(), api.served, api.failed)
+	found, err := scan.Find(cmd.Context(), client, resource, o.scope(), reportOnlyTargets())
 	if err != nil {
 		return err
 	}

@@ -122,15 +122,14 @@ func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, error) {
 		return nil, err
 	}
 	opts := scan.Options{
-		Scope:        o.scope(),
-		Node:         node,
-		Resources:    api.served,
-		FailedGroups: api.failed,
-		Unreadable:   maps.Clone(c.unserved),
-		Targets:      c.targets,
-		ReportOnly:   reportOnlyTargets(),
-		Tracker:      c.tracker,
-		OnProgress:   func(done, total int) { c.progress.Status("Searched %d of %d resource types", done, total) },
+		Scope:      o.scope(),
+		Node:       node,
+		Resources:  api.served,
+		Unreadable: maps.Clone(c.unserved),
+		Targets:    c.targets,
+		ReportOnly: reportOnlyTargets(),
+		Tracker:    c.tracker,
+		OnProgress: func(done, total int) { c.progress.Status("Searched %d of %d resource types", done, total) },
 	}
 	for group, err := range api.failed {
 		// A target in any other group fails by itself, and the other groups are not searched.

@@ -1,0 +1,187 @@
+package objects
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/client-go/tools/cache"
+
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
+)
+
+// StorageSearch says where FindStorageOwners looks. The zero value covers the whole cluster.
+type StorageSearch struct {
+	// Namespace limits the search to one namespace. That finds every owner in it, because a namespaced object can own
+	// nothing outside of its namespace.
+	Namespace string
+	// FallbackNamespace is listed instead, for each resource that the user may not list in the whole cluster.
+	FallbackNamespace string
+}
+
+// StorageOwners holds the objects whose deletion would make Kubernetes delete a claim or a volume.
+type StorageOwners struct {
+	// Denied is set if the user may not list claims, volumes, StatefulSets or Namespaces, so that owners may be missing.
+	Denied error
+	// Err is set if owners may be missing for any other reason than that the user may not list something.
+	Err error
+
+	owned    map[objectID]string
+	examples map[string]string // by resource
+}
+
+// StorageOf returns a claim or volume that an object owns, directly or not, such as "PersistentVolumeClaim shop/data". It
+// returns "" if none was found.
+func (o *StorageOwners) StorageOf(resource schema.GroupResource, namespace, name string) string {
+	return o.owned[objectID{resource.String(), namespace, truncateName(name)}]
+}
+
+// Example returns a clause such as "Widget a owns PersistentVolume b" for one object of a resource, or "" if none owns storage.
+func (o *StorageOwners) Example(resource schema.GroupResource) string {
+	return o.examples[resource.String()]
+}
+
+// objectID has no UID, so an outdated reference also counts. That errs on the side of keeping an object.
+type objectID struct{ resource, namespace, name string }
+
+type owner struct {
+	objectID
+	served *kube.APIResource
+}
+
+var namespaces = kube.APIResource{GroupVersionResource: kube.Namespaces, Kind: "Namespace"}
+
+// FindStorageOwners walks up the owner references from the claims and volumes, with one list of metadata for each resource on
+// the way. A branch ends at an owner that the user may not list, because any one operator's claim would otherwise fail the search.
+func FindStorageOwners(ctx context.Context, client *kube.Client, search StorageSearch) *StorageOwners {
+	w := &ownerWalk{
+		StorageSearch: search,
+		client:        client,
+		found:         &StorageOwners{owned: map[objectID]string{}, examples: map[string]string{}},
+		owners:        map[objectID][]owner{},
+		ownerErrs:     map[objectID]error{},
+		// A tenant can name any kind as an owner, and even the metadata of a Secret can hold a copy of its data.
+		done: []string{"secrets"},
+	}
+	for _, resource := range []*kube.APIResource{&status.PersistentVolumeClaims, &status.PersistentVolumes} {
+		w.list(ctx, resource, func(meta *metav1.PartialObjectMetadata) {
+			storage := resource.Kind + " " + cache.MetaObjectToName(meta).String()
+			owners, err := w.resolve(ctx, meta)
+			w.found.Err = cmp.Or(w.found.Err, err)
+			if resource.Namespaced { // whoever owns a Namespace takes its contents along
+				owners = append(owners, owner{objectID{namespaces.Resource, "", meta.Namespace}, &namespaces})
+			}
+			w.reach(owners, storage)
+		})
+	}
+
+	for ; len(w.queue) > 0; w.queue = w.queue[1:] {
+		next := w.queue[0]
+		w.list(ctx, next.served, func(meta *metav1.PartialObjectMetadata) {
+			id := objectID{next.resource, meta.Namespace, truncateName(meta.Name)}
+			owners, err := w.resolve(ctx, meta)
+			if err != nil {
+				w.ownerErrs[id] = err
+			}
+			if len(owners) > 0 {
+				w.owners[id] = append(w.owners[id], owners...)
+			}
+		})
+		w.found.Err = cmp.Or(w.found.Err, w.ownerErrs[next.objectID])
+		w.reach(w.owners[next.objectID], w.found.owned[next.objectID])
+	}
+	return w.found
+}
+
+type ownerWalk struct {
+	StorageSearch
+	client *kube.Client
+	found  *StorageOwners
+	queue  []owner // the owners of storage whose own owners are not yet known
+
+	done      []string             // the resources that need no list, or no further one
+	owners    map[objectID][]owner // of the listed objects, other than claims and volumes
+	ownerErrs map[objectID]error   // for each of those objects that has an owner of an unknown kind
+
+	// These are nil until the first owner reference needs them.
+	kinds        map[schema.GroupKind]*kube.APIResource // by the kind in lower case, which the garbage collector also accepts
+	failedGroups map[string]error
+	discoveryErr error
+}
+
+// reach records that the owners take the storage along. It visits each owner once, so that a cycle ends.
+func (w *ownerWalk) reach(owners []owner, storage string) {
+	for _, o := range owners {
+		if w.found.owned[o.objectID] != "" {
+			continue
+		}
+		w.found.owned[o.objectID] = storage
+		w.queue = append(w.queue, o)
+		if w.found.examples[o.resource] == "" {
+			w.found.examples[o.resource] = o.served.Kind + " " + cache.NewObjectName(o.namespace, o.name).String() + " owns " + storage
+		}
+	}
+}
+
+// resolve returns the owners of an object whose kinds are installed. The error is set if that is unknown for one of them.
+func (w *ownerWalk) resolve(ctx context.Context, meta *metav1.PartialObjectMetadata) (owners []owner, err error) {
+	if len(meta.OwnerReferences) > 0 && w.kinds == nil {
+		w.discover(ctx)
+	}
+	for _, ref := range meta.OwnerReferences {
+		kind := schema.FromAPIVersionAndKind(ref.APIVersion, strings.ToLower(ref.Kind)).GroupKind()
+		served := w.kinds[kind]
+		if served == nil {
+			err = cmp.Or(err, w.discoveryErr, w.failedGroups[kind.Group])
+			continue
+		}
+		id := objectID{resource: served.String(), name: truncateName(ref.Name)}
+		if served.Namespaced {
+			id.namespace = meta.Namespace
+		}
+		owners = append(owners, owner{id, served})
+	}
+	return owners, err
+}
+
+func (w *ownerWalk) discover(ctx context.Context) {
+	var served []kube.APIResource
+	served, w.failedGroups, w.discoveryErr = w.client.PreferredResources(ctx)
+	w.kinds = map[schema.GroupKind]*kube.APIResource{}
+	for i, resource := range slices.Backward(served) { // so that the first resource of a kind wins
+		w.kinds[schema.GroupKind{Group: resource.Group, Kind: strings.ToLower(resource.Kind)}] = &served[i]
+	}
+}
+
+// list visits the objects of a resource, unless it has done so before or they are outside of the search.
+func (w *ownerWalk) list(ctx context.Context, resource *kube.APIResource, visit func(*metav1.PartialObjectMetadata)) {
+	isOutside := w.Namespace != "" && !resource.Namespaced
+	if isOutside || slices.Contains(w.done, resource.String()) {
+		return
+	}
+	w.done = append(w.done, resource.String())
+
+	listIn := func(namespace string) error {
+		collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: namespace}
+		opts := metav1.ListOptions{Limit: 500} // metadata is small, and fewer pages take the API server less time
+		return kube.EachMetadata(ctx, w.client, collection, opts, func(meta *metav1.PartialObjectMetadata) error {
+			visit(meta)
+			return nil
+		})
+	}
+	err := listIn(w.Namespace)
+	if apierrors.IsForbidden(err) && resource.Namespaced && w.FallbackNamespace != "" {
+		err = listIn(w.FallbackNamespace)
+	}
+	switch {
+	case !apierrors.IsForbidden(err):
+		w.found.Err = cmp.Or(w.found.Err, err)
+	case slices.Contains(status.StorageCheckResources(w.Namespace), resource.GroupResource()):
+		w.found.Denied = cmp.Or(w.found.Denied, err)
+	}
+}
