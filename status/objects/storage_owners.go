@@ -3,6 +3,7 @@ package objects
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strings"
 
@@ -22,6 +23,8 @@ type StorageSearch struct {
 	Namespace string
 	// FallbackNamespace is listed instead, for each resource that the user may not list in the whole cluster.
 	FallbackNamespace string
+	// MaxBytes is roughly how much memory the owner references may take before the search fails. Zero means no limit.
+	MaxBytes int
 }
 
 // StorageOwners holds the objects whose deletion would make Kubernetes delete a claim or a volume.
@@ -54,10 +57,17 @@ type owner struct {
 	served *kube.APIResource
 }
 
+// size estimates the memory for an entry of a map or a list that holds the ID.
+func (id objectID) size() int { return 150 + len(id.resource) + len(id.namespace) + len(id.name) }
+
+var errTooManyOwners = errors.New("there are more owner references than an agent holds in memory; " +
+	`set the target's namespace, or run "unstale sweep"`)
+
 var namespaces = kube.APIResource{GroupVersionResource: kube.Namespaces, Kind: "Namespace"}
 
 // FindStorageOwners walks up the owner references from the claims and volumes, with one list of metadata for each resource on
 // the way. A branch ends at an owner that the user may not list, because any one operator's claim would otherwise fail the search.
+// It also ends at a Secret, and before a pod, because what lives only as long as a pod is scratch space.
 func FindStorageOwners(ctx context.Context, client *kube.Client, search StorageSearch) *StorageOwners {
 	w := &ownerWalk{
 		StorageSearch: search,
@@ -73,7 +83,7 @@ func FindStorageOwners(ctx context.Context, client *kube.Client, search StorageS
 			storage := resource.Kind + " " + cache.MetaObjectToName(meta).String()
 			owners, err := w.resolve(ctx, meta)
 			w.found.Err = cmp.Or(w.found.Err, err)
-			if resource.Namespaced { // whoever owns a Namespace takes its contents along
+			if resource.Namespaced && !isScratch(meta) { // whoever owns a Namespace takes its contents along
 				owners = append(owners, owner{objectID{namespaces.Resource, "", meta.Namespace}, &namespaces})
 			}
 			w.reach(owners, storage)
@@ -87,9 +97,11 @@ func FindStorageOwners(ctx context.Context, client *kube.Client, search StorageS
 			owners, err := w.resolve(ctx, meta)
 			if err != nil {
 				w.ownerErrs[id] = err
+				w.bytes += id.size()
 			}
-			if len(owners) > 0 {
-				w.owners[id] = append(w.owners[id], owners...)
+			for _, o := range owners {
+				w.owners[id] = append(w.owners[id], o)
+				w.bytes += id.size() + o.size()
 			}
 		})
 		w.found.Err = cmp.Or(w.found.Err, w.ownerErrs[next.objectID])
@@ -103,6 +115,7 @@ type ownerWalk struct {
 	client *kube.Client
 	found  *StorageOwners
 	queue  []owner // the owners of storage whose own owners are not yet known
+	bytes  int     // counts toward MaxBytes
 
 	done      []string             // the resources that need no list, or no further one
 	owners    map[objectID][]owner // of the listed objects, other than claims and volumes
@@ -122,6 +135,7 @@ func (w *ownerWalk) reach(owners []owner, storage string) {
 		}
 		w.found.owned[o.objectID] = storage
 		w.queue = append(w.queue, o)
+		w.bytes += 2*o.size() + len(storage)
 		if w.found.examples[o.resource] == "" {
 			w.found.examples[o.resource] = o.served.Kind + " " + cache.NewObjectName(o.namespace, o.name).String() + " owns " + storage
 		}
@@ -134,6 +148,9 @@ func (w *ownerWalk) resolve(ctx context.Context, meta *metav1.PartialObjectMetad
 		w.discover(ctx)
 	}
 	for _, ref := range meta.OwnerReferences {
+		if isPod(ref) {
+			continue
+		}
 		kind := schema.FromAPIVersionAndKind(ref.APIVersion, strings.ToLower(ref.Kind)).GroupKind()
 		served := w.kinds[kind]
 		if served == nil {
@@ -147,6 +164,14 @@ func (w *ownerWalk) resolve(ctx context.Context, meta *metav1.PartialObjectMetad
 		owners = append(owners, owner{id, served})
 	}
 	return owners, err
+}
+
+func isPod(ref metav1.OwnerReference) bool { return ref.APIVersion == "v1" && ref.Kind == "Pod" }
+
+// isScratch reports whether a claim belongs only to pods, as that of an ephemeral volume does.
+func isScratch(claim *metav1.PartialObjectMetadata) bool {
+	outlivesPod := func(ref metav1.OwnerReference) bool { return !isPod(ref) }
+	return len(claim.OwnerReferences) > 0 && !slices.ContainsFunc(claim.OwnerReferences, outlivesPod)
 }
 
 func (w *ownerWalk) discover(ctx context.Context) {
@@ -170,6 +195,9 @@ func (w *ownerWalk) list(ctx context.Context, resource *kube.APIResource, visit 
 		collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: namespace}
 		opts := metav1.ListOptions{Limit: 500} // metadata is small, and fewer pages take the API server less time
 		return kube.EachMetadata(ctx, w.client, collection, opts, func(meta *metav1.PartialObjectMetadata) error {
+			if w.MaxBytes > 0 && w.bytes > w.MaxBytes {
+				return errTooManyOwners
+			}
 			visit(meta)
 			return nil
 		})
