@@ -22,7 +22,13 @@ func Rules(t *Target) []kube.Rule {
 			// It reveals no more than a list does.
 			rule.Verbs = append(rule.Verbs, "get", "delete")
 		}
-		return []kube.Rule{rule}
+		rules := []kube.Rule{rule}
+		if t.ChecksStorage() {
+			for _, r := range StorageCheckResources(t.Namespace) {
+				rules = append(rules, kube.Allow(t.Namespace, r.Group, r.Resource, "list"))
+			}
+		}
+		return rules
 	}
 
 	// resourceNames cannot restrict a list.

@@ -83,3 +83,28 @@ func TestRules(t *testing.T) {
 		})
 	}
 }
+
+// TestRulesForStorageCheck verifies that only a target that checks for owned storage may list it, and only where it needs to.
+func TestRulesForStorageCheck(t *testing.T) {
+	for name, test := range map[string]struct {
+		target Target
+		want   string
+	}{
+		"all namespaces": {Target{}, "/things /persistentvolumeclaims /statefulsets /persistentvolumes /namespaces"},
+		"one namespace":  {Target{Namespace: "ns"}, "ns/things ns/persistentvolumeclaims ns/statefulsets"},
+		"preset":         {Target{FromPreset: true}, "/things"},
+		"report only":    {Target{ReportOnly: true}, "/things"},
+	} {
+		test.target.Resource.Resource, test.target.Objects = "things", &Objects{}
+		var listed []string
+		for _, rule := range Rules(&test.target) {
+			listed = append(listed, rule.Namespace+"/"+strings.Join(rule.Resources, ","))
+			if !slices.Equal(rule.Verbs, []string{"list"}) {
+				t.Errorf("%s: got the rule %s, want only the verb list", name, rule)
+			}
+		}
+		if got := strings.Join(listed, " "); got != test.want {
+			t.Errorf("%s: got %q, want %q", name, got, test.want)
+		}
+	}
+}

@@ -92,7 +92,8 @@ type Target struct {
 	// untrusted target loses only items with exactly these names. MaxStale still applies to the items of all nodes. It also allows
 	// the release of a lock that one of them holds as a deleted control plane Node.
 	Nodes []string `json:"-"`
-	// FromPreset marks a built-in target. If its paths match nothing, the product has written nothing yet.
+	// FromPreset marks a built-in target. If its paths match nothing, the product has written nothing yet. Its objects are
+	// known to own no storage, so they are deleted without that check. Do not set it for a target of your own.
 	FromPreset bool `json:"-"`
 	// MaxStale is the percentage of stale items, or of the drop in Nodes within an hour, above which removals are held for
 	// an hour. Must be between 1 and 100. Defaults to 50.
@@ -198,6 +199,10 @@ func (t *Target) Kind() string {
 	}
 	return KindEntries
 }
+
+// ChecksStorage reports whether a sweep looks for the claims and volumes that a stale object owns, and keeps it if there are
+// any. It does so in every mode, so that Report mode shows what Enforce mode would do.
+func (t *Target) ChecksStorage() bool { return t.Objects != nil && !t.FromPreset && !t.ReportOnly }
 
 // RemovesFinalizers reports whether one of the target's paths is metadata.finalizers.
 func (t *Target) RemovesFinalizers() bool {

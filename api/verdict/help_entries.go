@@ -95,6 +95,11 @@ var entryHelp = HelpSection{
 			Advice:  "Run `unstale sweep TARGET --node NODE` with the agents' `--config`. It saves the object in a file, and then deletes it.",
 		},
 		{
+			Name: "OwnsStorage", Verdict: "Keep",
+			Meaning: "The object owns the claim or volume that the message names, directly or through something like a StatefulSet. Kubernetes would delete that storage together with the object.",
+			Advice:  "Move or retire the object as its product documents. Delete it by hand only if nobody needs the data of any claim or volume that it owns, because nothing restores that.",
+		},
+		{
 			Name: "NotApproved", Verdict: "Keep",
 			Meaning: "The entry or object became stale or changed after you approved the plan, so it was skipped.",
 			Advice:  "Run `unstale sweep` again.",

@@ -15,6 +15,7 @@ const (
 	DeletionInProgress Reason = "DeletionInProgress" // the object is terminating
 	HasFinalizers      Reason = "HasFinalizers"      // the object has finalizers
 	OwnerExists        Reason = "OwnerExists"        // the object has an owner
+	OwnsStorage        Reason = "OwnsStorage"        // deleting the object would delete a claim or a volume
 	ExternallyManaged  Reason = "ExternallyManaged"  // Argo CD, Flux or Helm manages the object
 	NotNodeLease       Reason = "NotNodeLease"       // the Lease is not held by its own name
 	LeaseNotExpired    Reason = "LeaseNotExpired"    // the node's Lease has not expired

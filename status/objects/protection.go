@@ -62,7 +62,7 @@ func IsOtherOwner(ref metav1.OwnerReference) bool {
 var sharedOwnerKinds = []metav1.GroupKind{{Group: "apps", Kind: "DaemonSet"}, {Kind: "Namespace"}}
 
 // checkOwners returns a decision to keep an object of the given node because of an owner reference, or the zero Decision.
-// No owner is read. The garbage collector removes the reference, or the whole object, once that owner is deleted.
+// The owner is not read. The garbage collector removes the reference, or the whole object, once that owner is deleted.
 func checkOwners(obj *metav1.ObjectMeta, node string, ignoredKinds []metav1.GroupKind) verdict.Decision {
 	for _, ref := range obj.OwnerReferences {
 		isOwnNode := isNode(ref) && ref.Name == node // the sweep checks that Node anyway

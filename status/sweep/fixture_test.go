@@ -43,6 +43,8 @@ const (
 	deleteWidget = "DELETE widgets.example.com"
 )
 
+const listClaims = "LIST persistentvolumeclaims"
+
 // Common values for the statusYAML argument of newFixture.
 const (
 	oneStaleEntry = `{nodes: {live-0: 1, gone: 1}}`

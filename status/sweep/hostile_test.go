@@ -17,7 +17,7 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// TestOwnerReferencesCauseNoOtherRequests verifies that whoever writes an owner reference cannot choose what unstale
+// TestOwnerReferencesCauseNoOtherRequests verifies that the owner references of a target's objects do not choose what unstale
 // reads, and so can neither fail the target nor make it ask for permissions.
 func TestOwnerReferencesCauseNoOtherRequests(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1), "gone")
@@ -44,8 +44,8 @@ func TestOwnerReferencesCauseNoOtherRequests(t *testing.T) {
 	}
 	f.expectRemaining(kept...)
 	for class := range f.proxy.Counts() {
-		if !strings.Contains(class, "nodes") && !strings.Contains(class, "example.com") {
-			t.Errorf("got the request %s, want only requests for Nodes and the target", class)
+		if !strings.Contains(class, "nodes") && !strings.Contains(class, "example.com") && class != listClaims {
+			t.Errorf("got the request %s, want only requests for Nodes, claims and the target", class)
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/status/objects"
 )
 
 // These limits bound memory, at about 500 bytes per item. Further items are only counted. Stale ones are processed once
@@ -24,6 +25,9 @@ const (
 	maxKeptPerTarget = 1000
 	maxKeptPerKey    = 100
 )
+
+// maxStorageCheckBytes bounds the memory of one check for owned storage. It suffices for about 60,000 distinct owners of claims.
+const maxStorageCheckBytes = 32 << 20
 
 // ownerLifetime is how long an owner reference normally outlives the object's Node, with a margin. Kubernetes deletes the
 // pods of a deleted Node after 40 to 60 seconds, and the garbage collector then drops the references to them.
@@ -82,14 +86,40 @@ func (r *run) retain(it *item, b *budget) bool {
 	return true
 }
 
-// read reads and classifies the items of the run's key into r.snapshot, and returns the stale ones.
+// read reads and classifies the items of the run's key into r.snapshot, and returns the stale ones. No result of the check for
+// owned storage outlives a run, so the run that deletes an object also sees a claim that is newer than the grace period.
 func (r *run) read(ctx context.Context) ([]*item, error) {
+	stale, err := r.readSnapshot(ctx, &objects.StorageCheck{})
+	store, hasObjects := r.store.(*objects.Store)
+	if err != nil || len(stale) == 0 || !hasObjects || !r.target.ChecksStorage() {
+		return stale, err
+	}
+
+	maxBytes := maxStorageCheckBytes
+	if r.opts.AllFindings {
+		maxBytes = 0
+	}
+	storage := store.CheckStorage(ctx, maxBytes)
+	r.addError(storage.Err)
+	isKept := func(it *item) bool { return storage.Decide(it.Item).Verdict != "" }
+	if r.snapshot.omitted.Stale == 0 && !slices.ContainsFunc(stale, isKept) {
+		return stale, nil
+	}
+	// Read again, so that the kept objects neither count as stale nor use up the memory for those that can be deleted.
+	return r.readSnapshot(ctx, &storage)
+}
+
+func (r *run) readSnapshot(ctx context.Context, storage *objects.StorageCheck) ([]*item, error) {
 	syncErr := r.tracker.WaitForSync(ctx)
 
+	r.snapshot = snapshot{}
 	snap, budget := &r.snapshot, r.newBudget()
 	info, err := r.source.Read(ctx, r.key, func(stored *status.Item) {
 		it := &item{Item: stored, observation: r.tracker.Lookup(stored.Node)}
 		it.class, it.decision = classify(&r.target, stored, it.observation, r.tracker.Now())
+		if keep := storage.Decide(stored); it.class == v1alpha1.Stale && keep.Verdict != "" {
+			it.class, it.decision = v1alpha1.Blocked, keep
+		}
 		r.requeue(r.recheckAfter(it))
 		snap.entries += it.Size()
 		snap.countForMaxStale(it, &r.target)

@@ -266,6 +266,7 @@ func (c *virtualCluster) serve(r *http.Request) (code int, body any) {
 		for node := range c.nodes.Difference(c.hidden) {
 			listed = append(listed, c.nodeMetadata(node))
 		}
+	case listClaims: // there are none
 	case listWidgets:
 		if c.target.Objects == nil {
 			listed = append(listed, widget)

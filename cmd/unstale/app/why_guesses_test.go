@@ -79,7 +79,7 @@ func TestNoDeletionOfStorageOwners(t *testing.T) {
 	expectOffer := func() {
 		t.Helper()
 		f.run("why", "lost-1").expect(t, exitOK, "unstale init", "everything that it owns").expectAbsent(t, "its entry")
-		generate(crd.Name()).expect(t, exitOK, "\nobjects:", "including claims")
+		generate(crd.Name()).expect(t, exitOK, "\nobjects:", "everything that it owns")
 	}
 	expectRefusal := func(cause string) {
 		t.Helper()
@@ -135,6 +135,28 @@ func TestNoDeletionOfStorageOwners(t *testing.T) {
 	for _, resource := range []string{"namespaces", "statefulsets"} {
 		framework.Equal(t, generate(resource).expect(t, exitUsage, "no targets").stdout, "")
 	}
+}
+
+// TestSweepKeepsOwnersOfStorage verifies that the commands agree about a target of one's own, even if it is named like a preset's.
+func TestSweepKeepsOwnersOfStorage(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t)) // the claim would stay
+	crd := apiserver.CRD{Group: "shards.example.com"}
+	f.server.Install(t, crd.YAML())
+	f.configure(fmt.Sprintf(`presets: [volcano]
+objects:
+- {name: volcano-numatopologies, resource: {group: %s, version: v1, resource: widgets}, nodeName: {name: {}}, trusted: true}
+`, crd.Group))
+	f.applyWidget(crd, "lost-1", "")
+	f.applyWidget(crd, "lost-2", "")
+	f.applyLabeled("v1", "PersistentVolumeClaim", "data", "ownerReferences: [{apiVersion: "+crd.Group+"/v1, kind: Widget, name: lost-1, uid: u}]",
+		"spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1}}}")
+
+	claim := f.namespace + "/data"
+	f.run("why", "lost-1").expect(t, exitOK, "OwnsStorage", claim, "Move or retire").expectAbsent(t, "unstale sweep")
+	f.run("plan").expect(t, exitOK, "OwnsStorage", claim)
+	f.run("sweep", "--all", "--yes").expect(t, exitOK, "OwnsStorage", claim)
+	framework.Equal(t, f.server.Exists(t, crd.GVR(), f.namespace, "lost-1"), true)
+	framework.Equal(t, f.server.Exists(t, crd.GVR(), f.namespace, "lost-2"), false)
 }
 
 const volumeName = "pvc-0b7e4f1c-51c2-4d07-9a3e-6b80f4e7d210"

@@ -13,8 +13,7 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-const deletionWarning = `# A target of objects deletes each object together with everything that it owns,
-# including claims and volumes. Neither a sweep nor an agent checks for those.
+const deletionWarning = `# A target of objects deletes each object together with everything that it owns.
 # Keep any object that stands for a disk, other data or an address that you
 # still need.
 `

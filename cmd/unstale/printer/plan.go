@@ -75,8 +75,7 @@ func (p *Plan) writeFooter(out *Buffer, wide bool) {
 		return t.Kind == status.KindObjects && t.Mode == status.Enforce && t.Count(verdict.Remove) > 0
 	}
 	if slices.ContainsFunc(p.Targets, deletesObjects) {
-		out.fillFrom(0, 0, "Deleting an object also deletes its dependents, including any claims and volumes that it owns. "+
-			"A sweep does not check for those, and they cannot be restored.", out.Width)
+		out.fillFrom(0, 0, "Deleting an object also deletes its dependents, which cannot be restored.", out.Width)
 	}
 	p.writeCombinedWarnings(out, wide)
 	p.writePossiblyStale(out)

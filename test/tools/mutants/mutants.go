@@ -25,4 +25,6 @@ const (
 	simulation = "./test/integration/simulation"
 )
 
-var mutants = slices.Concat(removalMutants, holdMutants, agentMutants, recoveryMutants, dataplaneMutants, cliMutants)
+var mutants = slices.Concat(
+	removalMutants, holdMutants, storageMutants, agentMutants, recoveryMutants, dataplaneMutants, cliMutants,
+)

@@ -106,6 +106,16 @@ the agent names in its errors.
   {{- end }}
 {{- end }}
 
+{{- /* Agents keep an object that owns storage. They check that only for the user's own targets, and not for those of presets. */}}
+{{- range .settings.config.objects }}
+  {{- $isInNamespace := eq (.namespace | default "") $.namespace }}
+  {{- if and $isInNamespace (not .reportOnly) }}
+# the storage that the objects of {{ .name }} own
+- {apiGroups: [""], resources: [persistentvolumeclaims{{ if $isClusterRole }}, persistentvolumes, namespaces{{ end }}], verbs: [list]}
+- {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
+  {{- end }}
+{{- end }}
+
 {{- $keepsHistory := and .settings.report .settings.writesAPI }}
 {{- if and $isClusterRole $keepsHistory }}
 # The history. After a pause, agents still save their last removals.

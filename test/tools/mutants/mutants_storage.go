@@ -1,0 +1,33 @@
+package main
+
+// storageMutants cover the check that keeps an object whose deletion would take a claim or a volume along.
+var storageMutants = []mutant{
+	{"storage check: an owner is kept", sweep, "TestOwnersOfStorageAreKept",
+		"status/objects/storage_check.go", `storage != "" {`, "false {"},
+	{"storage check: an owner is blocked, not stale", sweep, "TestOwnersOfStorageCauseNoHold",
+		"status/sweep/read.go", "= v1alpha1.Blocked, keep", "= v1alpha1.Stale, keep"},
+	{"storage check: it runs again after the grace period", sweep, "TestClaimDuringGracePeriodKeepsItsOwner",
+		"status/sweep/read.go", "!hasObjects ||", "!hasObjects || len(r.state.candidates) > 0 ||"},
+	{"storage check: it runs only if an object is stale", sweep, "TestStorageIsCheckedOnlyIfNeeded",
+		"status/sweep/read.go", " || len(stale) == 0", ""},
+	{"storage check: presets skip it", sweep, "TestStorageIsCheckedOnlyIfNeeded",
+		"status/target.go", " && !t.FromPreset", ""},
+	{"storage check: a failure keeps every object", sweep, "TestFailedStorageCheckKeepsObjects",
+		"status/objects/storage_check.go", "if c.Err != nil {", "if false {"},
+	{"storage check: a failed discovery is a failure", sweep, "TestFailedStorageCheckKeepsObjects",
+		"status/objects/storage_owners.go", "err, w.discoveryErr, ", "err, "},
+	{"storage check: a missing rule is a failure", sweep, "TestStorageCheckWithLeastPermissions",
+		"status/objects/storage_check.go", "cmp.Or(owners.Denied, owners.Err)", "cmp.Or(owners.Err)"},
+	{"storage check: an owner that may not be listed ends its branch", sweep, "TestStorageCheckWithLeastPermissions",
+		"status/objects/storage_owners.go", "case slices.Contains(status.StorageCheckResources(w.Namespace), resource.GroupResource()):", "default:"},
+	{"storage check: a Namespace takes its claims along", sweep, "TestClusterScopedOwnersOfStorageAreKept",
+		"status/objects/storage_owners.go", "resource.Namespaced && !isScratch(meta)", "false"},
+	{"storage check: a cluster-scoped object can own a claim", sweep, "TestClusterScopedOwnersOfStorageAreKept",
+		"status/objects/storage_owners.go", "if served.Namespaced {", "if true {"},
+	{"storage check: Secrets are not listed", sweep, "TestOwnersOfStorageAreKept",
+		"status/objects/storage_owners.go", `[]string{"secrets"}`, "nil"},
+	{"storage check: a pod's claims are scratch space", sweep, "TestOwnersOfStorageAreKept",
+		"status/objects/storage_owners.go", "if isPod(ref) {", "if false {"},
+	{"storage check: its memory is bounded", sweep, "TestStorageCheckWithManyClaims",
+		"status/objects/storage_owners.go", "w.MaxBytes > 0 && w.bytes > w.MaxBytes", "false"},
+}
