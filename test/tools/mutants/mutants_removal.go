@@ -88,7 +88,7 @@ var removalMutants = []mutant{
 	{"no target deletes pods", "./status", "TestTargetsCannotDeleteStorage",
 		"status/storage_resources.go", "kube.Pods.GroupResource()", "kube.Nodes.GroupResource()"},
 	{"no target deletes Namespaces", "./status", "TestTargetsCannotDeleteStorage",
-		"status/storage_resources.go", "kube.Namespaces.GroupResource()", "kube.Nodes.GroupResource()"},
+		"status/storage_resources.go", "kube.Namespaces.GroupResource():", "kube.Nodes.GroupResource():"},
 	{"no target deletes StatefulSets", "./status", "TestTargetsCannotDeleteStorage",
 		"status/storage_resources.go", `"statefulsets"`, `"others"`},
 	{"the lock of a server stays", simulation, "TestLockOfServerStays",
