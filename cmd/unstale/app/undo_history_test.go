@@ -233,6 +233,7 @@ func TestUndoSurvivesHostileRemovals(t *testing.T) {
 	f.createRemoval("other-"+f.namespace, "other", 0, compress(lines["gone-c"]))
 	r := f.run("undo", "--since=1h", "--yes", "--create-objects").expect(t, exitFailed, "2 restored", "no target allows", "exceed 1 MiB")
 	framework.Equal(t, strings.Count(r.stdout, "is damaged"), 4)
+	r.expectAbsent(t, "left out")
 	f.expectKeys("big-1 gone-a n0 n1")
 	framework.Equal(t, f.widgetNames(crd), "")
 
