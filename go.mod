@@ -38,6 +38,7 @@ require (
 	k8s.io/utils v0.0.0-20261209134722-0fdc4ec4e9cd
 	pgregory.net/rapid v1.3.0 // tests: property-based testing
 	sigs.k8s.io/json v0.0.0-20260909141634-11ed52e25bc5 // strict, case-sensitive decoding of the configuration
+	sigs.k8s.io/structured-merge-diff/v6 v6.4.2 // the sets of fields in managedFields
 	sigs.k8s.io/yaml v1.6.0 // YAML with JSON field names
 )
 
@@ -94,5 +95,4 @@ require (
 	gopkg.in/inf.v0 v0.9.1 // indirect
 	k8s.io/kube-openapi v0.0.0-20260721132016-d427ff9ee9ad // indirect
 	sigs.k8s.io/randfill v1.0.0 // indirect
-	sigs.k8s.io/structured-merge-diff/v6 v6.4.2 // indirect
 )

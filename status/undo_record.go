@@ -14,6 +14,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -63,6 +64,9 @@ type RemovedEntry struct {
 	Index *int    `json:"index,omitempty"`
 	// Value is the JSON of the entry, exactly as the API server sent it.
 	Value json.RawMessage `json:"value"`
+	// Managers holds the field managers of the entry, each with only its fields in that entry. In an atomic map or list, they
+	// are the managers that have applied the whole field. Undo leaves an entry without managers unowned.
+	Managers []document.FieldManager `json:"managers,omitempty"`
 }
 
 // NewUndoRecord returns a record that identifies an item of the target. The caller adds the Entries or the Manifest,

@@ -38,6 +38,8 @@ type Resource struct {
 	UID     string
 	Labels  map[string]string
 	Entries []Entry
+	// JSON is the whole resource, if the caller has kept it. ParseResource does not, because managedFields can be large.
+	JSON []byte
 
 	Found     []bool  // whether each of the target's paths exists
 	annotated bool    // metadata.annotations is present

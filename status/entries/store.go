@@ -264,10 +264,14 @@ func (s *Store) removalPatch(resource *document.Resource, nodes []string) []byte
 }
 
 func (s *Store) undoRecords(items []*status.Item, entries []document.Entry) []status.UndoRecord {
+	resource := items[0].Resource
+	managers := managersOf(resource.JSON, s.target.Paths, entries)
+	resource.JSON = nil // the caller may keep the items
+
 	byNode := map[string][]status.RemovedEntry{}
 	for i := range entries {
 		entry := &entries[i]
-		removed := status.RemovedEntry{Path: s.target.Paths[entry.PathIndex].Path.String(), Value: entry.Raw}
+		removed := status.RemovedEntry{Path: s.target.Paths[entry.PathIndex].Path.String(), Value: entry.Raw, Managers: managers[i]}
 		if entry.InMap() {
 			removed.Key = &entry.Key
 		} else {
@@ -298,6 +302,9 @@ func (s *Store) getResource(ctx context.Context, key types.NamespacedName) (*doc
 	}
 	if resource.NamespacedName != key {
 		return nil, fmt.Errorf("%s: the server returned %s instead", cache.ObjectName(key), cache.ObjectName(resource.NamespacedName))
+	}
+	if s.target.Mode == status.Enforce && s.listed == nil {
+		resource.JSON = body // only a removal decodes its managedFields
 	}
 	return resource, nil
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
-	"maps"
 	"slices"
 	"strconv"
 	"time"
@@ -34,6 +33,7 @@ type recordedEntry struct {
 	canonical string // of the value
 	removedAt time.Time
 	planned   bool // the user has reviewed the entry; Apply adds no others
+	rewritten bool // at the last read, the list had a different item with the same key
 }
 
 // mergeRecords sets c.recorded to the entries of all of the change's records. Records overlap if a node's entries were
@@ -53,6 +53,7 @@ func (c *Change) mergeRecords() {
 			if removed.Path != c.Path {
 				continue
 			}
+			removed.Managers = validManagers(removed.Managers)
 			value := document.Canonical(removed.Value)
 			entry := &recordedEntry{RemovedEntry: removed, canonical: value, removedAt: record.Time}
 			recordedCopies[value]++
@@ -108,12 +109,8 @@ func diffEntries(raw []byte, err error, changes []*Change) *entriesDiff {
 	}
 	d.metadata = obj.ObjectMeta
 
-	changesByPath := map[string][]*Change{}
-	for _, c := range changes {
-		changesByPath[c.Path] = append(changesByPath[c.Path], c)
-	}
-	for _, path := range slices.Sorted(maps.Keys(changesByPath)) {
-		d.diffPath(raw, changesByPath[path])
+	for _, group := range groupByPath(changes) {
+		d.diffPath(raw, group)
 	}
 	return d
 }
@@ -126,15 +123,14 @@ func (d *entriesDiff) setError(changes []*Change, err error) {
 
 // diffPath compares one map or list with the changes for it.
 func (d *entriesDiff) diffPath(raw []byte, changes []*Change) {
-	path := findPath(changes[0].sources[0].target, changes[0].Path).Path
+	path := changes[0].fieldPath()
 	current, err := parseContainer(raw, path)
 	if err != nil {
 		d.setError(changes, err)
 		return
 	}
 
-	// If two nodes had the same key at different times, the later node gets the key.
-	slices.SortStableFunc(changes, func(a, b *Change) int { return b.sources[0].Time.Compare(a.sources[0].Time) })
+	// If two nodes had the same key at different times, the later node comes first and gets the key.
 	var allMissing []*recordedEntry
 	for _, c := range changes {
 		missing, err := current.claimMissing(c)
@@ -213,6 +209,9 @@ type container struct {
 	items       []json.RawMessage
 	addedItems  map[string]int                           // number of added copies, by canonical value
 	itemsByNode map[*document.EntryPath]map[string][]int // indexes in items, by the node name that a path extracts
+
+	keyFields  []string          // identify an item, if the list has the listType map
+	itemsByKey map[string]string // the canonical value of each item, if there are keyFields
 }
 
 func parseContainer(raw []byte, path document.FieldPath) (*container, error) {
@@ -231,6 +230,12 @@ func parseContainer(raw []byte, path document.FieldPath) (*container, error) {
 		c.isMap = true
 	case json.Unmarshal(value, &c.items) == nil:
 		c.isList = true
+		if c.keyFields = document.ListKeys(document.ParseManagers(raw), path); c.keyFields != nil {
+			c.itemsByKey = map[string]string{}
+			for _, item := range c.items {
+				c.itemsByKey[document.ItemKey(item, c.keyFields)] = document.Canonical(item)
+			}
+		}
 	default:
 		return nil, &document.LayoutError{Path: path, Text: "is neither a map nor a list"}
 	}
@@ -246,6 +251,9 @@ func (c *container) claimMissing(change *Change) ([]*recordedEntry, error) {
 		return nil, errWrongLayout
 	}
 	c.isMap, c.isList = hasKeys, hasItems
+	if c.keyFields != nil {
+		return c.claimMissingKeyedItems(change)
+	}
 	if c.isList {
 		return c.claimMissingItems(change)
 	}
@@ -268,8 +276,27 @@ func (c *container) claimMissing(change *Change) ([]*recordedEntry, error) {
 	return missing, nil
 }
 
+// claimMissingKeyedItems compares list items by their keys, so that a rewritten item does not keep the node's other items from
+// being restored. It is a conflict only if there are no others.
+func (c *container) claimMissingKeyedItems(change *Change) ([]*recordedEntry, error) {
+	var missing []*recordedEntry
+	for _, entry := range change.recorded {
+		key := document.ItemKey(entry.Value, c.keyFields)
+		value, exists := c.itemsByKey[key]
+		entry.rewritten = exists && value != entry.canonical
+		if !exists {
+			missing = append(missing, entry)
+			c.itemsByKey[key] = entry.canonical
+		}
+	}
+	if !slices.ContainsFunc(change.recorded, func(e *recordedEntry) bool { return !e.rewritten }) {
+		return nil, errEntryConflict
+	}
+	return missing, nil
+}
+
 // claimMissingItems compares list items by value. An item that was recorded twice must be present twice. An unrecorded
-// item of the node is a conflict, because someone has then rewritten the node's items since the removal.
+// item of the node is a conflict, because without keys, it can be the new form of any recorded item.
 func (c *container) claimMissingItems(change *Change) ([]*recordedEntry, error) {
 	presentCopies := map[string]int{}
 	for index := range c.itemsOf(change) {

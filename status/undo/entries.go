@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -20,6 +21,8 @@ import (
 var (
 	errPlanOutdated = errors.New("the resource was modified after the plan was created; run undo again")
 	errNotStored    = errors.New("the API server accepted the write but did not store it; the schema may have changed")
+
+	errManagersNotStored = errors.New("the API server accepted their field managers but did not store them")
 )
 
 // conflictBackoff spreads six retries over about 3s.
@@ -29,18 +32,30 @@ var conflictBackoff = wait.Backoff{Duration: 50 * time.Millisecond, Factor: 2, J
 func planEntries(ctx context.Context, client *kube.Client, changes []*Change) {
 	raw, err := client.GetRaw(ctx, changes[0].Object.Ref())
 	diff := diffEntries(raw, err, changes)
+	var present []*Change
 	for _, c := range changes {
+		if slices.ContainsFunc(c.recorded, func(e *recordedEntry) bool { return e.rewritten }) {
+			c.addNote(noteRewritten)
+		}
+		c.untracked = len(diff.metadata.ManagedFields) == 0
 		c.kept = document.IsKept(diff.metadata.Annotations)
 		switch {
 		case diff.errs[c] != nil:
 			c.fail(diff.errs[c])
 		case len(diff.missing[c]) == 0:
 			c.State = Unchanged
+			present = append(present, c)
 		}
 		for _, entry := range diff.missing[c] {
 			entry.planned = true
 			c.Entries = append(c.Entries, entry.RemovedEntry)
 		}
+	}
+
+	// An earlier undo may have stopped between its two writes.
+	for c := range planHandover(raw, present).changes {
+		c.State = Pending
+		c.addNote(noteHandover)
 	}
 }
 
@@ -99,6 +114,7 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 			return
 		}
 
+		noteDisplaced(raw, changes)
 		lastPatch = patch
 		lastPatchErr = client.Patch(ctx, ref, changes[0].subresource(), types.JSONPatchType, patch)
 		if lastPatchErr == nil || kube.IsAmbiguous(lastPatchErr) { // the next read shows whether only the response was lost
@@ -111,6 +127,59 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 		if !isTestFailure(lastPatchErr) || backoff.Steps == 0 || sleep.For(ctx, backoff.Step()) != nil {
 			failAll(changes, lastPatchErr)
 			return
+		}
+	}
+}
+
+// resumeTracking prepares a resource without managedFields for restoreManagers, if any of the changes for it has appliers.
+func resumeTracking(ctx context.Context, client *kube.Client, changes []*Change) {
+	changes = slices.DeleteFunc(slices.Clone(changes), func(c *Change) bool { return !c.untracked || len(c.Appliers()) == 0 })
+	if len(changes) == 0 {
+		return
+	}
+	err := client.Patch(ctx, changes[0].Object.Ref(), "", types.JSONPatchType, trackingPatch(changes[0]))
+	if err != nil && !isTestFailure(err) { // a failed test means that the resource has managers again
+		for _, c := range changes {
+			c.Warning = fmt.Sprintf("server-side apply may have to force conflicts before it can change the entries: %.1000s", err)
+		}
+	}
+}
+
+// restoreManagers gives the entries of the Restored changes for one resource back to their field managers. That takes a write
+// of its own, because the API server ignores managedFields in a write to the status, and gives added fields to their writer.
+func restoreManagers(ctx context.Context, client *kube.Client, changes []*Change) {
+	changes = slices.DeleteFunc(slices.Clone(changes), func(c *Change) bool { return c.State != Restored })
+	backoff := conflictBackoff
+	fieldsBeforeWrite := 0 // before the last write that was not rejected
+	var err error
+	for len(changes) > 0 {
+		ref := changes[0].Object.Ref()
+		raw, readErr := client.GetRaw(ctx, ref)
+		if readErr != nil {
+			err = readErr
+			break
+		}
+		h := planHandover(raw, changes)
+		changes = slices.DeleteFunc(changes, func(c *Change) bool { return !h.changes[c] })
+		if len(changes) == 0 || h.err != nil || h.ownFields == fieldsBeforeWrite {
+			err = cmp.Or(h.err, err, errManagersNotStored)
+			break
+		}
+
+		err = client.Patch(ctx, ref, "", types.JSONPatchType, h.patch)
+		if err == nil || kube.IsAmbiguous(err) {
+			fieldsBeforeWrite = h.ownFields
+		} else if !isTestFailure(err) || backoff.Steps == 0 || sleep.For(ctx, backoff.Step()) != nil {
+			break
+		}
+	}
+
+	for _, c := range changes {
+		const problem = "the entries were restored, but server-side apply cannot change or release them until you run undo again"
+		if apierrors.IsForbidden(err) { // access to the status is enough for an undo
+			c.Warning = fmt.Sprintf("%s with access to the main resource: %.1000s", problem, err)
+		} else {
+			c.fail(fmt.Errorf("%s: %w", problem, err))
 		}
 	}
 }

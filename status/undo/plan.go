@@ -10,10 +10,12 @@ import (
 	"strings"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -53,6 +55,8 @@ type Change struct {
 	State State  `json:"state"`
 	// Message explains a failure, or notes what Entries and Manifest do not show.
 	Message string `json:"message,omitempty"`
+	// Warning says why restored entries have not been given back to their field managers.
+	Warning string `json:"warning,omitempty"`
 	// Entries lists the entries that are added.
 	Entries []status.RemovedEntry `json:"entries,omitempty"`
 	// Manifest is the object that is created.
@@ -64,6 +68,10 @@ type Change struct {
 	recorded []*recordedEntry
 	// kept is true if the resource that held the entries has the keep annotation.
 	kept bool
+	// untracked is true if that resource has no managedFields.
+	untracked bool
+	// displaced holds the managers from which undo's write has taken an atomic map or list.
+	displaced []document.Claim
 }
 
 // source is a valid record and the target that allows it.
@@ -72,7 +80,44 @@ type source struct {
 	target *status.Target
 }
 
-const noteSuperseded = "an older record with different content is ignored"
+const (
+	noteSuperseded = "an older record with different content is ignored"
+	noteRewritten  = "an item that has been written again is left as it is"
+	noteHandover   = "the entries are present, but still belong to the field manager " + fieldManager
+)
+
+// Appliers returns the sorted names of the field managers that the records say had applied the change's entries.
+func (c *Change) Appliers() []string {
+	names := sets.New[string]()
+	for _, entry := range c.recorded {
+		for _, manager := range entry.Managers {
+			if manager.Operation == metav1.ManagedFieldsOperationApply {
+				names.Insert(manager.Manager)
+			}
+		}
+	}
+	return sets.List(names)
+}
+
+func (c *Change) addNote(note string) {
+	c.Message = strings.TrimPrefix(c.Message+"; "+note, "; ")
+}
+
+func (c *Change) fieldPath() document.FieldPath { return findPath(c.sources[0].target, c.Path).Path }
+
+// groupByPath returns the changes for each path, in the order of the paths. Each group starts with its newest change.
+func groupByPath(changes []*Change) [][]*Change {
+	byPath := map[string][]*Change{}
+	for _, c := range changes {
+		byPath[c.Path] = append(byPath[c.Path], c)
+	}
+	var groups [][]*Change
+	for _, path := range slices.Sorted(maps.Keys(byPath)) {
+		slices.SortStableFunc(byPath[path], func(a, b *Change) int { return b.sources[0].Time.Compare(a.sources[0].Time) })
+		groups = append(groups, byPath[path])
+	}
+	return groups
+}
 
 func (c *Change) restoresObject() bool { return c.Path == "" }
 
@@ -133,7 +178,9 @@ func (p *Plan) Apply(ctx context.Context) {
 			continue
 		}
 		if !first.restoresObject() {
+			resumeTracking(ctx, p.client, group)
 			restoreEntries(ctx, p.client, group)
+			restoreManagers(ctx, p.client, group)
 			continue
 		}
 

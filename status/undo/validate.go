@@ -60,6 +60,13 @@ func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, e
 	return match, nil
 }
 
+// validManagers returns the recorded managers that undo may write. Invalid ones are no reason to refuse their entry.
+func validManagers(recorded []document.FieldManager) []document.FieldManager {
+	return slices.DeleteFunc(slices.Clone(recorded[:min(len(recorded), document.MaxClaims)]), func(m document.FieldManager) bool {
+		return !m.IsValid() || m.Manager == fieldManager || isTooDeep(m.Fields)
+	})
+}
+
 func isTooDeep(value json.RawMessage) bool {
 	decoder := json.NewDecoder(bytes.NewReader(value))
 	decoder.UseNumber() // otherwise, a number that overflows a float64 would end the check early

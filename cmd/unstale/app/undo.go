@@ -45,6 +45,8 @@ The input is not trusted. Only the resources and paths of the built-in presets,
 or of --config, are written, and only in the cluster and the objects that the
 records came from. Existing data is never overwritten, so this command is safe
 to repeat. It prints the content of each write, and asks for confirmation.
+Restored entries go back to their field managers, which takes the verb patch on
+the main resource, even for entries in its status.
 
 Deleted objects are created only with --create-objects. Root on any node can
 forge one in the history, so --since creates them only after it has shown each

@@ -81,6 +81,9 @@ func writeChanges(out *Buffer, changes []*undo.Change) {
 				}
 				out.Printf("  + %s\n", line)
 			}
+			if appliers := change.Appliers(); len(appliers) > 0 {
+				out.Printf("  # applied by %s\n", strings.Join(appliers, ", "))
+			}
 			if change.Manifest != nil {
 				for line := range strings.SplitSeq(indentJSON(change.Manifest), "\n") {
 					out.Printf("  + %s\n", line)
@@ -100,6 +103,13 @@ type UndoSummary struct {
 // WriteText lists the writes that failed, followed by the totals.
 func (u *UndoSummary) WriteText(out *Buffer) {
 	writeFailures(out, u.Attempted)
+	lastWarning := "" // the changes for one resource share theirs
+	for _, change := range u.Attempted {
+		if change.Warning != "" && change.Warning != lastWarning {
+			out.Printf("Warning: in %s, %s\n", describeObject(change.Object), change.Warning)
+			lastWarning = change.Warning
+		}
+	}
 	counts := countStates(u.Changes)
 	out.Printf("%d restored, %d unchanged, %d not restored.\n", counts[undo.Restored], counts[undo.Unchanged], counts[undo.Failed]+u.Skipped+u.Withheld)
 	if counts[undo.Restored] > 0 {
