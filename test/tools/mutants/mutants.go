@@ -26,5 +26,5 @@ const (
 )
 
 var mutants = slices.Concat(
-	removalMutants, holdMutants, storageMutants, backupMutants, agentMutants, recoveryMutants, dataplaneMutants, cliMutants,
+	removalMutants, holdMutants, storageMutants, backupMutants, undoMutants, agentMutants, recoveryMutants, dataplaneMutants, cliMutants,
 )
