@@ -309,14 +309,16 @@ func TestForgedManagers(t *testing.T) {
 	everything := fmt.Appendf(nil, `{"f:spec": {}, "f:status": {".": {}, "f:other": {}, "f:nodes": {".": {}, "f:%s": {"f:a": {}}, `+
 		`"f:gone-a": {".": {}, "f:a": {}, "f:b": {}}}}}`, w.nodes[0])
 	forged := w.editRecords(file, func(e *status.RemovedEntry) { e.Managers[0].Manager, e.Managers[0].Fields = "forged", everything })
-	w.run("undo", forged, "--yes").expect(t, exitOK, "# applied by forged\n", "1 restored")
-	framework.Equal(t, w.owners(), want)
+	w.proxy.SetFault(apiserver.On("PATCH widgets."+w.crd.Group, forbiddenFault("patch", "widgets")).Times(1))
+	w.run("undo", forged, "--yes").expect(t, exitOK, "1 restored", "run undo again")
 
-	// A record that repeats a live entry restores nothing, and so gets nothing.
+	// A record that repeats a live entry restores nothing, and so gets nothing, even while undo owns another entry.
 	record := w.newRecord(w.crd.GVR(), w.getWidget(w.crd, "shared"))
 	record.Node = w.nodes[0]
 	thief := document.FieldManager{ManagerID: document.ManagerID{Manager: "thief", Operation: "Apply"}, Fields: everything}
 	record.Entries = []status.RemovedEntry{{Path: "status.nodes", Key: &record.Node, Value: []byte(`{"a": 1}`), Managers: []document.FieldManager{thief}}}
 	w.run("undo", w.writeRecords(record), "--yes").expect(t, exitOK, "0 to restore, 1 unchanged")
+
+	w.run("undo", forged, "--yes").expect(t, exitOK, "# applied by forged\n", "1 restored")
 	framework.Equal(t, w.owners(), want)
 }
