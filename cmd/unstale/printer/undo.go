@@ -106,7 +106,7 @@ func (u *UndoSummary) WriteText(out *Buffer) {
 	lastWarning := "" // the changes for one resource share theirs
 	for _, change := range u.Attempted {
 		if change.Warning != "" && change.Warning != lastWarning {
-			out.Printf("Warning: in %s, %s\n", describeObject(change.Object), change.Warning)
+			out.Printf("Warning: in %s, %s\n", DescribeObject(change.Object), change.Warning)
 			lastWarning = change.Warning
 		}
 	}
