@@ -15,7 +15,7 @@ import (
 )
 
 // decode converts a YAML or JSON document to a Config with defaults. The ErrorList has the unknown fields and the values
-// that are blank or of the wrong type. The error is non-nil if the document is malformed.
+// that are null or of the wrong type. The error is non-nil if the document is malformed.
 func decode(data []byte) (*Config, field.ErrorList, error) {
 	data, err := yamlToJSON(data)
 	if err != nil {
@@ -50,7 +50,7 @@ func decode(data []byte) (*Config, field.ErrorList, error) {
 	if err := decodeStrict(doc, cfg); err != nil {
 		return nil, locateErrors(doc, nil, func(value any) error { return decodeStrict(value, &Config{}) }), nil
 	}
-	if errs := findBlanks(doc, nil); len(errs) > 0 {
+	if errs := findNulls(doc, nil); len(errs) > 0 {
 		return nil, errs, nil
 	}
 	setRemainingDefaults(cfg)

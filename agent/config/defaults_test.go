@@ -61,13 +61,14 @@ func TestNodeRecoveryDefaults(t *testing.T) {
 	})
 }
 
-// TestNodeSelectorDefault checks that only an explicit {} allows tainting every Node. An omitted selector requires
-// the opt-in label.
+// TestNodeSelectorDefault checks that only an explicit {} allows tainting every Node. An omitted or null selector
+// requires the opt-in label, and a null value within a selector is an empty label value.
 func TestNodeSelectorDefault(t *testing.T) {
 	for body, want := range map[string]map[string]string{
-		"nodeRecovery: {taint: {nodeSelector: {}}}":      {},
-		"nodeRecovery: {taint: {nodeSelector: {a: ''}}}": {"a": ""},
-		"nodeRecovery: {label: example.com/opt-in}":      {"example.com/opt-in": "true"},
+		"nodeRecovery: {taint: {nodeSelector: {}}}":        {},
+		"nodeRecovery: {taint: {nodeSelector: null}}":      {RemovableLabel: "true"},
+		"nodeRecovery: {taint: {nodeSelector: {a: null}}}": {"a": ""},
+		"nodeRecovery: {label: example.com/opt-in}":        {"example.com/opt-in": "true"},
 	} {
 		got := mustParse(t, body).NodeRecovery.Taint.NodeSelector
 		if !reflect.DeepEqual(got, want) {
@@ -83,15 +84,15 @@ func TestNodeSelectorDefault(t *testing.T) {
 	}
 }
 
-// TestNullEqualsOmittedField verifies that a harmless null, in any YAML spelling, gets the same default as an omitted one.
+// TestNullEqualsOmittedField verifies that a null field, in any YAML spelling, gets the same default as an omitted one.
 func TestNullEqualsOmittedField(t *testing.T) {
 	for _, test := range []struct{ withNulls, omitted string }{
-		{withNulls: "enforce:\nobjects: ~\npresets: null\nentries:", omitted: ""},
+		{withNulls: "enforce:\npaused:\nmaxRemovals: ~\nmaxStale: null\npresets: null\nentries:", omitted: ""},
 		{withNulls: "report: null\ngossip: {port: null, service: null}", omitted: ""},
 		{withNulls: "kernel: null\nnodeRecovery: null", omitted: ""},
-		{withNulls: "kernel: {ipsets: null}", omitted: "kernel: {}"},
-		{withNulls: "nodeRecovery: {taint: {after: null}, prune: null}", omitted: "nodeRecovery: {}"},
-		{withNulls: minimalEntryTarget + "  trusted:", omitted: minimalEntryTarget},
+		{withNulls: "kernel: {podIPAnnotations: null, hns: {aclPrefix: null}}", omitted: "kernel: {}"},
+		{withNulls: "nodeRecovery: {taint: {after: null}, prune: {minReadyEtcdMembers: null}}", omitted: "nodeRecovery: {}"},
+		{withNulls: minimalEntryTarget + "  trusted:\n  gracePeriod:", omitted: minimalEntryTarget},
 	} {
 		framework.Equal(t, mustParse(t, test.withNulls), mustParse(t, test.omitted))
 	}

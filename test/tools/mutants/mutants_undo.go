@@ -1,6 +1,6 @@
 package main
 
-// undoMutants cover the field managers of restored entries, blank values in the configuration, and the stored formats.
+// undoMutants cover the field managers of restored entries, null in the configuration, and the stored formats.
 var undoMutants = []mutant{
 	// Field managers.
 	{"managers: a restored entry is given back", cli, "TestUndoGivesEntriesBack/finalizer",
@@ -28,11 +28,9 @@ var undoMutants = []mutant{
 	{"managers: a record stays shallow", "./status/entries", "TestRecordedManagersAreBounded",
 		"status/entries/managers.go", "depth <= maxFieldDepth && ", ""},
 
-	// Blank values.
-	{"blank: null does not widen a target", "./agent/config", "TestNullInEachField",
-		"agent/config/blank.go", "!harmlessNull.MatchString(fldPath.String())", "false"},
-	{"blank: an empty value does not widen a target", "./agent/config", "TestBlankValues",
-		"agent/config/blank.go", "if isEmpty && ", "if isEmpty && false && "},
+	// Null.
+	{"null does not widen a target", "./agent/config", "TestNullInEachField",
+		"agent/config/null.go", "!harmlessNull.MatchString(fldPath.String())", "false"},
 
 	// Stored formats.
 	{"stored format: a field of the tombstones keeps its name", scrub, "TestStoredJournalOpens",

@@ -27,5 +27,5 @@ objects:
 - name: owners
   resource: {group: a.example.com, version: v1, resource: things}
   nodeName: {name: {}}
-  labelSelector: "!a"
+  labelSelector: " "
   ignoreOwnerKinds: [{group: ceph.rook.io/v1, kind: cephclusters}, {group: apps}, {kind: Node}]

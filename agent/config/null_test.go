@@ -14,7 +14,7 @@ import (
 )
 
 // TestNullInEachField sets one field or list item of a complete configuration to null at a time. Any error must name it, and
-// the fields that accept null must be those in which it removes nothing more.
+// the fields that accept null must be those in which it selects nothing more.
 func TestNullInEachField(t *testing.T) {
 	var doc map[string]any
 	if err := yaml.Unmarshal([]byte(framework.ReadFile(t, allFieldsFile)), &doc); err != nil {
@@ -47,20 +47,15 @@ func TestNullInEachField(t *testing.T) {
 		}
 	}
 	framework.Equal(t, sets.List(accepted), strings.Fields(`
-		enforce entries entries[].clearOnStop entries[].trusted
-		kernel kernel.bpfMaps kernel.bpfMaps[].otherLayouts kernel.hostLocalNetworks kernel.ipsets kernel.nodeLocalIPs
-		nodeRecovery nodeRecovery.prune nodeRecovery.prune.after nodeRecovery.taint nodeRecovery.taint.after
-		objects objects[].ignoreOwnerKinds objects[].trusted presets`))
+		enforce entries entries[].clearOnStop entries[].gracePeriod entries[].resource.group entries[].trusted
+		kernel kernel.bpfMaps kernel.bpfMaps[].otherLayouts kernel.conntrack kernel.hns kernel.hns.aclPrefix
+		kernel.hostLocalNetworks kernel.ipsets kernel.nodeLocalIPs kernel.podIPAnnotations kernel.runtimeEndpoint kernel.stateDir
+		maxRemovals maxStale nodeRecovery nodeRecovery.clusterAPI nodeRecovery.confirm nodeRecovery.infrastructure
+		nodeRecovery.label nodeRecovery.maxUnhealthy nodeRecovery.prune nodeRecovery.prune.after nodeRecovery.prune.minReadyEtcdMembers
+		nodeRecovery.taint nodeRecovery.taint.after nodeRecovery.taint.nodeSelector nodeRecovery.taint.nodeSelector.unstale.dev/removable
+		objects objects[].gracePeriod objects[].ignoreOwnerKinds objects[].resource.group objects[].trusted paused presets`))
 }
 
-func TestBlankValues(t *testing.T) {
-	const objectTarget = "objects:\n- name: a\n  resource: {version: v1, resource: things}\n  nodeName: {name: {}}\n"
-	for body, wantErr := range map[string]string{
-		minimalEntryTarget + "  names:\n  # - shared": "entries[0].names: Required value: has no value, which YAML reads as null",
-		objectTarget + `  labelSelector: " "`:         "objects[0].labelSelector: Required value: is empty",
-		objectTarget + `  matchAnnotations: {}`:       "objects[0].matchAnnotations: Required value: is empty",
-		objectTarget + `  keepIfAnnotated: ""`:        "objects[0].keepIfAnnotated: Required value: is empty",
-	} {
-		assertSingleError(t, body, wantErr)
-	}
+func TestLastNameIsCommentedOut(t *testing.T) {
+	assertSingleError(t, minimalEntryTarget+"  names:\n  # - shared", "entries[0].names: Required value: has no value, which YAML reads as null")
 }
