@@ -199,6 +199,11 @@ func (c *Client) GetRaw(ctx context.Context, ref Ref) ([]byte, error) {
 	return c.do(ctx, http.MethodGet, ref, func(*rest.Request) {})
 }
 
+// GetRawSince is like GetRaw, but accepts any version from resourceVersion on, which the API server can take from its cache.
+func (c *Client) GetRawSince(ctx context.Context, ref Ref, resourceVersion string) ([]byte, error) {
+	return c.do(ctx, http.MethodGet, ref, func(req *rest.Request) { req.Param("resourceVersion", resourceVersion) })
+}
+
 // Get reads an object and unmarshals its JSON into obj.
 func (c *Client) Get(ctx context.Context, ref Ref, obj any) error {
 	body, err := c.GetRaw(ctx, ref)

@@ -15,6 +15,10 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
+// dryRunSample is how many deletions of a batch are tried in a dry run, unless one of them fails. A dry run costs the API server
+// almost as much as the deletion.
+const dryRunSample = 10
+
 var (
 	secrets = corev1.Resource("secrets")
 
@@ -35,12 +39,12 @@ func (s *Store) BackUp(ctx context.Context, items []*status.Item) (stored []*sta
 		return items, outcomes, nil
 	}
 
-	var failures atomic.Int32
+	var reads, failures atomic.Int32
 	results := s.undo.Backup.Save(ctx, items, func(ctx context.Context, item *status.Item) (status.UndoRecord, error) {
 		if ctx.Err() != nil || failures.Load() >= maxFailures {
 			return status.UndoRecord{}, errSkipped
 		}
-		record, err := s.readForBackup(ctx, item)
+		record, err := s.readForBackup(ctx, item, reads.Add(1) <= dryRunSample || failures.Load() > 0)
 		if _, isFailure := outcomeOf(err, verdict.NodeNotFound); isFailure && affectsAll(err) {
 			failures.Add(maxFailures)
 		} else if isFailure {
@@ -67,10 +71,12 @@ func (s *Store) BackUp(ctx context.Context, items []*status.Item) (stored []*sta
 	return stored, outcomes, status.DiagnoseNotServed(ctx, s.client, &s.target, err)
 }
 
-// readForBackup first tries the deletion in a dry run, so that an object that cannot be deleted takes no room in the history.
-func (s *Store) readForBackup(ctx context.Context, item *status.Item) (status.UndoRecord, error) {
-	record := s.undo.Stamp(s.target.NewUndoRecord(item))
-	err := s.client.WithDryRun().Delete(ctx, s.refOf(item), item.Object.UID, item.Object.ResourceVersion)
+// readForBackup can first try the deletion in a dry run, so that objects that cannot be deleted do not fill the history.
+func (s *Store) readForBackup(ctx context.Context, item *status.Item, dryRun bool) (record status.UndoRecord, err error) {
+	record = s.undo.Stamp(s.target.NewUndoRecord(item))
+	if dryRun {
+		err = s.client.WithDryRun().Delete(ctx, s.refOf(item), item.Object.UID, item.Object.ResourceVersion)
+	}
 	if err == nil {
 		record.Manifest, err = s.getManifest(ctx, item)
 	}
@@ -86,11 +92,12 @@ func (s *Store) keepTooLarge(item *status.Item) verdict.Decision {
 // an object can be large.
 func (s *Store) getManifest(ctx context.Context, item *status.Item) (json.RawMessage, error) {
 	var object, metadata map[string]json.RawMessage
-	if err := s.client.Get(ctx, s.refOf(item), &object); err != nil {
+	raw, err := s.client.GetRawSince(ctx, s.refOf(item), item.Object.ResourceVersion)
+	if err != nil {
 		return nil, err
 	}
-	if err := json.Unmarshal(object["metadata"], &metadata); err != nil {
-		return nil, fmt.Errorf("decode the metadata: %w", err)
+	if err := cmp.Or(json.Unmarshal(raw, &object), json.Unmarshal(object["metadata"], &metadata)); err != nil {
+		return nil, fmt.Errorf("decode the object: %w", err)
 	}
 	delete(metadata, "managedFields")
 	object["metadata"], _ = json.Marshal(metadata) // cannot fail for decoded JSON

@@ -2,8 +2,11 @@ package sweep
 
 import (
 	"encoding/base64"
+	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"path"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -112,6 +115,28 @@ func TestNoDeletionWithoutBackup(t *testing.T) {
 	}
 }
 
+// TestDryRunsAreSampled verifies that a large batch needs few dry runs, unless a policy protects some of its objects.
+func TestDryRunsAreSampled(t *testing.T) {
+	for _, protected := range [][]string{nil, {"gone-00", "gone-20"}} {
+		t.Run(fmt.Sprint(len(protected), " protected"), func(t *testing.T) {
+			gone := numbered("gone-%02d", 30)
+			f := newBackupFixture(t, gone...)
+			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+				if r.Method == http.MethodDelete && slices.Contains(protected, path.Base(r.URL.Path)) {
+					return deniedError
+				}
+				return nil
+			})
+			f.sweepAcrossGracePeriod()
+			f.expectRemaining(protected...)
+			expectEqual(t, "backups", len(f.backups()), len(gone)-len(protected))
+			if protected == nil {
+				f.expectRequests(deleteWidget, len(gone)+10)
+			}
+		})
+	}
+}
+
 // TestBackupIsStoredOnce lets the confirmation of the Node fail. Only a new version of the object, or the loss of its backup, may
 // cause another one.
 func TestBackupIsStoredOnce(t *testing.T) {
@@ -137,7 +162,13 @@ func TestObjectChangesDuringBackup(t *testing.T) {
 	f := newBackupFixture(t, "gone")
 	f.expireGracePeriod()
 	modify := func(*http.Request) { f.applyObject("gone", "", "spec: {version: second}") }
-	f.proxy.SetFault(apiserver.On(getWidget, &apiserver.Fault{Before: modify}))
+	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		if apiserver.Class(r) != getWidget {
+			return nil
+		}
+		r.URL.RawQuery = "" // the cache of the API server might still have the first version
+		return &apiserver.Fault{Before: modify}
+	})
 	f.expectState(f.sweep(), status.OK)
 	f.expectRemaining("gone")
 	expectEqual(t, "backups", len(f.backups()), 0)

@@ -22,9 +22,9 @@ const (
 	objectsLive      = 10
 	objectsFeatures  = 1300 // per object, which yields 130 KB
 	nodeFeatureLabel = "nfd.node.kubernetes.io/node-name"
-	// objectsRequestsGoal limits all requests of the agent, divided by the objects that it deletes. Each takes a dry run and a GET for
-	// its backup, a GET of its Node, the deletion and an Event. Each batch lists the objects, and a few objects share a Removal.
-	objectsRequestsGoal = 5.5
+	// objectsRequestsGoal limits all requests of the agent, divided by the objects that it deletes. Each takes a GET for its backup, a
+	// GET of its Node, the deletion and an Event. Each batch also takes a list of the objects, some dry runs and some Removals.
+	objectsRequestsGoal = 4.5
 	objectsRatioGoal    = 1.5
 	objectsMemoryGoal   = 60e6
 	objectsGracePeriod  = 5 * time.Second

@@ -9,6 +9,8 @@ var backupMutants = []mutant{
 		"status/undo/backup.go", "if err != nil && w.err == nil {", "if false {"},
 	{"backup: a dry run comes first", sweep, "TestNoDeletionWithoutBackup/the_deletions_are_denied",
 		"status/objects/backup.go", "\tif err == nil {\n\t\trecord.Manifest", "\tif true {\n\t\trecord.Manifest"},
+	{"backup: a failed dry run causes more", sweep, "TestDryRunsAreSampled/2_protected",
+		"status/objects/backup.go", " || failures.Load() > 0", ""},
 	{"backup: a dry run deletes nothing", sweep, "TestBackupComesFirst",
 		"status/kube/client.go", "opts.DryRun = []string{metav1.DryRunAll}", ""},
 	{"backup: failures end a batch", sweep, "TestNoDeletionWithoutBackup/the_objects_cannot_be_read",
