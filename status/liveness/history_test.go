@@ -268,7 +268,7 @@ func TestDropFromFarAheadCountsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tracker, report := NewTracker(nil, nil), reportOfDrops(dropAt(-24*time.Hour, 20, 9))
 		tracker.Merge(report)
-		framework.Equal(t, tracker.NodeHistory().Drops[0].DeletionTime.Sub(time.Now()), 0)
+		framework.Equal(t, time.Until(tracker.NodeHistory().Drops[0].DeletionTime.Time), 0)
 		time.Sleep(time.Hour)
 		tracker.Merge(report)
 		framework.Equal(t, describeExcess(tracker), "")
