@@ -54,10 +54,10 @@ func (s *Store) BackUp(ctx context.Context, items []*status.Item) (stored []*sta
 	})
 
 	for _, item := range items {
-		switch result := results[item.ID]; {
+		switch result, hasResult := results[item.ID]; {
+		case !hasResult, errors.Is(result, errSkipped):
 		case result == nil:
 			stored = append(stored, item)
-		case errors.Is(result, errSkipped):
 		case errors.Is(result, status.ErrTooLarge):
 			outcomes[item.ID] = s.keepTooLarge(item)
 		default:
