@@ -26,7 +26,7 @@ func findNulls(value any, fldPath *field.Path) field.ErrorList {
 	switch value := value.(type) {
 	case nil:
 		if !harmlessNull.MatchString(fldPath.String()) {
-			const detail = "has no value, which YAML reads as null; set one or delete the line, but note that the default may remove more"
+			const detail = "has no value, which YAML reads as null; set one, or omit the field if you want its default, which can select everything"
 			return field.ErrorList{field.Required(fldPath, detail)}
 		}
 	case []any:

@@ -92,7 +92,7 @@ var entryHelp = HelpSection{
 		{
 			Name: "TooLargeForHistory", Verdict: "Keep",
 			Meaning: "Agents delete an object only after they have saved it in the history. This one exceeds 4 MiB, or about 1 MB after compression.",
-			Advice:  "Run `unstale sweep TARGET --node NODE` with the agents' `--config`. It saves the object in a file, and then deletes it.",
+			Advice:  "Run the `unstale sweep` that `unstale status` prints. It saves the object in a file, and then deletes it.",
 		},
 		{
 			Name: "OwnsStorage", Verdict: "Keep",

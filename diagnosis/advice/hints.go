@@ -155,10 +155,21 @@ func AliasToReview(node *scan.Node, name string) string {
 }
 
 // HeldTargets returns the targets whose removals agents delay because of maxStale. A user can review and sweep them right away.
-func HeldTargets(report *v1alpha1.SweepReportStatus) (names []string) {
+func HeldTargets(report *v1alpha1.SweepReportStatus) []string {
+	return targetNames(report, func(result *v1alpha1.Result) bool { return result.State == v1alpha1.TooManyStale })
+}
+
+// TargetsWithLargeObjects returns the names of the targets with objects that only a sweep can save and delete.
+func TargetsWithLargeObjects(report *v1alpha1.SweepReportStatus) []string {
+	return targetNames(report, func(result *v1alpha1.Result) bool {
+		return strings.Contains(result.Message, string(verdict.TooLargeForHistory))
+	})
+}
+
+func targetNames(report *v1alpha1.SweepReportStatus, matches func(*v1alpha1.Result) bool) (names []string) {
 	for _, target := range report.Targets {
 		// Any agent can write the report, and must not add a flag to a command.
-		if target.State == v1alpha1.TooManyStale && len(validation.IsDNS1123Label(target.Name)) == 0 {
+		if matches(&target.Result) && len(validation.IsDNS1123Label(target.Name)) == 0 {
 			names = append(names, target.Name)
 		}
 	}

@@ -84,7 +84,7 @@ func (s *Store) readForBackup(ctx context.Context, item *status.Item, dryRun boo
 }
 
 func (s *Store) keepTooLarge(item *status.Item) verdict.Decision {
-	const format = "%v, so it could not be restored; to save it in a file and delete it, run: unstale sweep %s --node %s"
+	const format = "%v; to save it in a file and delete it, run \"unstale sweep %s --node %s\" with the agents' --config"
 	return verdict.Keep.Because(verdict.TooLargeForHistory, fmt.Sprintf(format, status.ErrTooLarge, s.target.Name, item.Node))
 }
 

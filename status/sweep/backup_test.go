@@ -186,7 +186,7 @@ func TestLargeObjects(t *testing.T) {
 
 	f.proxy.Reset()
 	result := f.sweepAfter(time.Hour)
-	f.expectState(result, status.OK)
+	f.expectState(result, status.OK, "/huge is kept as TooLargeForHistory")
 	f.expectRequests(getWidget, 0)
 	expectEqual(t, "counts", result.Report.Counts, v1alpha1.Counts{Blocked: 1})
 	finding := result.Report.Resources[0].Findings[0]

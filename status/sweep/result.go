@@ -1,10 +1,12 @@
 package sweep
 
 import (
+	"fmt"
 	"slices"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
@@ -33,6 +35,12 @@ func (r *run) finish() status.TargetReport {
 	r.report.Resources = r.snapshot.resourceReports()
 	r.report.Counts = r.snapshot.omitted
 	r.report.CountFindings()
+	// No command can find this reason by itself, because a sweep has no such limit.
+	for _, it := range r.snapshot.items {
+		if it.decision.Reason == verdict.TooLargeForHistory {
+			r.report.AddMessage(status.OK, fmt.Sprintf("%s is kept as %s", cache.NewObjectName(it.Object.Namespace, it.Object.Name), it.decision.Reason))
+		}
+	}
 	return r.report
 }
 

@@ -81,9 +81,10 @@ type source struct {
 }
 
 const (
-	noteSuperseded = "an older record with different content is ignored"
-	noteRewritten  = "an item that has been written again is left as it is"
-	noteHandover   = "the entries are present, but still belong to the field manager " + fieldManager
+	noteSuperseded    = "an older record with different content is ignored"
+	noteEarlierObject = "an earlier object of this name is ignored"
+	noteRewritten     = "an item that has been written again is left as it is"
+	noteHandover      = "the entries are present, but still belong to the field manager " + fieldManager
 )
 
 // Appliers returns the sorted names of the field managers that the records say had applied the change's entries.
@@ -288,7 +289,7 @@ func collectChanges(records []status.UndoRecord, opts *Options) []*Change {
 			c := changes[key]
 			c.sources = append(c.sources, source{UndoRecord: record, target: target})
 			if record.Object.UID != c.Object.UID {
-				c.Message = noteSuperseded
+				c.Message = noteEarlierObject
 			}
 		}
 	}

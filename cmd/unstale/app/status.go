@@ -79,15 +79,20 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 			summary.Presets[target] = preset.Name
 		}
 	}
-	if held := advice.HeldTargets(summary.Report); len(held) > 0 {
+	suggestSweep := func(description string, args []string) {
+		if len(args) == 0 {
+			return
+		}
 		// Even a target with a built-in name needs the agents' configuration, because it can be a copy that covers less.
 		if flag := configFlagOf(reports[0]); flag != "" {
-			held = append(held, flag)
-		} else if slices.ContainsFunc(held, func(name string) bool { return summary.Presets[name] == "" }) {
-			held = append(held, "--config=FILE")
+			args = append(args, flag)
+		} else if slices.ContainsFunc(args, func(name string) bool { return summary.Presets[name] == "" }) {
+			args = append(args, "--config=FILE")
 		}
-		summary.Hints = append(summary.Hints, printer.Hint{Description: "Review and approve the removals that are on hold", Command: o.suggestCommand(cmd, "sweep", held...)})
+		summary.Hints = append(summary.Hints, printer.Hint{Description: description, Command: o.suggestCommand(cmd, "sweep", args...)})
 	}
+	suggestSweep("Review and approve the removals that are on hold", advice.HeldTargets(summary.Report))
+	suggestSweep("Save the objects that are too large for the history, and delete them", advice.TargetsWithLargeObjects(summary.Report))
 	if node := advice.NodeWithoutAgent(summary.Report, summary.Reason); node != "" {
 		summary.Hints = append(summary.Hints, printer.Hint{Description: "Check the node of a missing agent", Command: o.suggestCommand(cmd, "why", node)})
 	}

@@ -98,6 +98,14 @@ func TestSweepOfHoldUsesAgentsConfig(t *testing.T) {
 	outside.expectKeys(allKeys)
 }
 
+func TestStatusSuggestsSweepOfLargeObjects(t *testing.T) {
+	f := newFixture(t)
+	result := v1alpha1.Result{State: v1alpha1.OK, Message: "default/a is kept as TooLargeForHistory"}
+	f.setReport(f.nodes[0], 0, v1alpha1.TargetStatus{Name: "nfd-features", Result: result})
+	r := runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK, result.Message, "unstale sweep nfd-features --kubeconfig=")
+	runCLI(t, append(r.suggestions(t)[0], "--dry-run")...).expect(t, exitOK)
+}
+
 func TestStatusSuggestsCheckOfMissingAgent(t *testing.T) {
 	f := newFixture(t)
 	f.setReport(f.nodes[0], 0)

@@ -186,7 +186,10 @@ func warnOfAgents(ctx context.Context, client *kube.Client, plan *undo.Plan, rep
 	if plan.Count(undo.Pending) == 0 {
 		return nil
 	}
-	const remedy = "pause them first, or annotate the resource with " + document.KeepAnnotation + "=true"
+	remedy := "pause them first"
+	if len(plan.PendingObjects()) == 0 { // a deleted object cannot be annotated
+		remedy += ", or annotate the resource with " + document.KeepAnnotation + "=true"
+	}
 	if reportsErr != nil {
 		return []string{fmt.Sprintf("cannot check whether agents would remove this again (%v); if any are running, %s", reportsErr, remedy)}
 	}
@@ -250,6 +253,9 @@ func (o *undoOptions) readFile(cmd *cobra.Command, name string, selects func(*st
 		input.warnings = []string{"if this is an agent's log, pass --since instead"}
 	}
 	input.records = slices.DeleteFunc(records, func(r status.UndoRecord) bool { return !selects(&r) })
+	if slices.ContainsFunc(input.records, isObjectWithoutContent) {
+		input.warnings = []string{"a log does not have the content of deleted objects; to restore those, pass --since and --create-objects instead"}
+	}
 	return input, nil
 }
 
@@ -284,6 +290,9 @@ func (o *undoOptions) readHistory(
 	}
 	for _, unknown := range o.findUnknownTargets(cfg, reports) {
 		input.warnings = append(input.warnings, unknown.String())
+	}
+	if slices.ContainsFunc(input.records, isObjectWithoutContent) {
+		input.warnings = append(input.warnings, "the history has no backup of Secrets, and deletes the oldest backups to make room for newer ones")
 	}
 	if history.Unconfirmed > 0 {
 		input.warnings = append(input.warnings, fmt.Sprintf(`left out %s to delete an object or change a Node; "kubectl get removals" lists those as Unconfirmed`,

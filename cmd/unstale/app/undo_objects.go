@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
@@ -44,22 +45,26 @@ func (o *undoOptions) reviewObjects(cmd *cobra.Command, plan *undo.Plan, result 
 		result.Warnings = append(result.Warnings, fmt.Sprintf("left out %s (%s); to restore deleted objects, add --create-objects", count, phrase.List(names, 3)))
 		return
 	}
-	cause := "--yes creates none of them"
+	cause := "--yes would create it unseen"
 	if !o.yes {
-		cause = "these are too many to read in a terminal"
+		cause = "these are too many for one question"
 	}
 	result.Warnings = append(result.Warnings, fmt.Sprintf("left out %s (%s), because %s, and %s", count, phrase.List(names, 3), forgeryWarning, cause))
 
 	file := time.Now().UTC().Format("unstale-objects-20060102T150405.000Z.jsonl")
 	if err := writeUndoFile(file, records); err != nil {
-		result.Warnings = append(result.Warnings, fmt.Sprintf("cannot write them to a file: %v; run this command in a directory that you can write to", err))
+		result.Warnings = append(result.Warnings, fmt.Sprintf("cannot write the file for a review: %v; run this command in a directory that you can write to", err))
 		return
 	}
 	result.ObjectsFile = file
 	result.Hints = []printer.Hint{
-		{Description: "Review them", Command: o.suggestCommand(cmd, "undo", file, "--create-objects", "--dry-run")},
-		{Description: "Restore them", Command: o.suggestCommand(cmd, "undo", file, "--create-objects")},
+		{Description: "Review the file", Command: o.suggestCommand(cmd, "undo", file, "--create-objects", "--dry-run")},
+		{Description: "Restore the file", Command: o.suggestCommand(cmd, "undo", file, "--create-objects")},
 	}
+}
+
+func isObjectWithoutContent(record status.UndoRecord) bool {
+	return !undo.IsRestorable(record) && record.Target != v1alpha1.RecoveryTarget
 }
 
 func writeUndoFile(name string, records []status.UndoRecord) error {

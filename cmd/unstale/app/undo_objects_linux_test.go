@@ -50,7 +50,7 @@ func TestObjectsFromHistoryNeedPrompt(t *testing.T) {
 
 	startInTerminal(t, f.command("undo", "--since=1h")).wait().expect(t, exitFailed, "left out 3 objects", "add --create-objects")
 	f.run("undo", "--since=1h", "--create-objects").expect(t, exitUsage, "not a terminal")
-	f.run("undo", "--since=1h", "--create-objects", "--yes").expect(t, exitFailed, "--yes creates none")
+	f.run("undo", "--since=1h", "--create-objects", "--yes").expect(t, exitFailed, "--yes would create it unseen")
 	f.run("undo", "--since=1h", "--create-objects", "--dry-run", "--node=gone-0").
 		expect(t, exitOK, "run-0", "left out 2 records of other nodes").expectAbsent(t, "unconfirmed", "run-1")
 	startInTerminal(t, f.command("undo", "--since=1h", "--create-objects")).waitFor(prompt).send("n\n").wait().expect(t, exitOK)
@@ -70,7 +70,7 @@ func TestManyObjectsGoToFile(t *testing.T) {
 	f.createBackup(records...)
 
 	cmd := f.command("undo", "--since=1h", "--create-objects")
-	r := startInTerminal(t, cmd).wait().expect(t, exitFailed, "too many to read")
+	r := startInTerminal(t, cmd).wait().expect(t, exitFailed, "too many for one question")
 	r.expectAbsent(t, prompt)
 	follow := func(description string) *terminal {
 		_, line, _ := strings.Cut(r.stdout, description+":")
@@ -79,9 +79,9 @@ func TestManyObjectsGoToFile(t *testing.T) {
 		next.Dir = cmd.Dir
 		return startInTerminal(t, next)
 	}
-	follow("Review them").wait().expect(t, exitOK, "run-0", "run-10", "11 to restore")
+	follow("Review the file").wait().expect(t, exitOK, "run-0", "run-10", "11 to restore")
 	framework.Equal(t, f.widgetNames(crd), "")
-	follow("Restore them").waitFor(prompt).send("y\n").wait().expect(t, exitOK, "11 restored")
+	follow("Restore the file").waitFor(prompt).send("y\n").wait().expect(t, exitOK, "11 restored")
 
 	files, _ := filepath.Glob(filepath.Join(cmd.Dir, "unstale-objects-*"))
 	framework.Equal(t, len(files), 1)
@@ -99,7 +99,7 @@ func TestBackupIsJoinedWithItsDeletion(t *testing.T) {
 	f.createBackup(last, first, unrelated)
 
 	f.run("undo", "--since=1h", "--create-objects", "--dry-run").
-		expect(t, exitFailed, "run-0", "backup has expired: 1 skipped", "1 to restore").expectAbsent(t, "outdated", "run-1", "unconfirmed")
+		expect(t, exitFailed, "run-0", "not in these records: 1 skipped", "room for newer ones", "1 to restore").expectAbsent(t, "outdated", "run-1", "unconfirmed")
 }
 
 // TestForgedBackupStaysWithinTargets verifies that a backup adds no entries, and no object that no target selects.

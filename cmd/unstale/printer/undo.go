@@ -37,7 +37,7 @@ func (u *Undo) WriteText(out *Buffer) {
 
 	writeFailures(out, u.Changes)
 	if u.Skipped > 0 {
-		out.Printf("Cannot restore changed Nodes, or objects without a backup, such as Secrets and those whose backup has expired: "+
+		out.Printf("Cannot restore what node recovery did, or objects whose content is not in these records: "+
 			"%d skipped. \"kubectl get removals\" lists them.\n", u.Skipped)
 	}
 	u.writeWarnings(out)
@@ -115,6 +115,7 @@ func (u *UndoSummary) WriteText(out *Buffer) {
 	if counts[undo.Restored] > 0 {
 		out.Printf("Agents that enforce the target will remove stale state again, unless the object has the annotation %s=true.\n", document.KeepAnnotation)
 	}
+	writeHints(out, u.Hints)
 }
 
 func writeFailures(out *Buffer, changes []*undo.Change) {

@@ -61,7 +61,7 @@ gossip: {bindAddress: %s, insecure: true}, http: {debugAddress: "", metricsAddre
 	framework.Equal(t, c.Dynamic().Resource(v1alpha1.Removals).DeleteCollection(t.Context(), metav1.DeleteOptions{}, records), nil)
 
 	out, _ := command("undo", "--since=1h", "--create-objects", "--yes", "--config", config, "--kubeconfig", c.Kubeconfig).CombinedOutput()
-	next := regexp.MustCompile(`Restore them: +\S+ (.*)`).FindSubmatch(out)
+	next := regexp.MustCompile(`Restore the file: +\S+ (.*)`).FindSubmatch(out)
 	if next == nil || c.Exists(t, crd.GVR(), "unstale", "gone") {
 		t.Fatalf("want only a file to review, got:\n%s", out)
 	}

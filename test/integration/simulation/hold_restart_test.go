@@ -116,14 +116,14 @@ func TestCountOutlivesAgent(t *testing.T) {
 	}
 }
 
-// TestHeartbeatRevivesNoOldCount has an agent that may not list the Nodes send the first heartbeat after a day.
+// TestHeartbeatRevivesNoOldCount has an agent that may not read the Nodes send the first heartbeat after a day.
 func TestHeartbeatRevivesNoOldCount(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		yesterday := metav1.NewTime(time.Now().AddDate(0, 0, -1))
 		f.report.Status.LastHeartbeatTime, f.report.Status.NodeHistory = yesterday, v1alpha1.NodeHistory{Count: 20, NewestTime: yesterday}
 		f.targetConfig = "trusted: true"
 		f.addEntries("deleted")
-		f.injectOn("list nodes", fault{err: errForbidden})
+		f.injectOn("get nodes", fault{err: errForbidden})
 		f.start(time.Hour, "node-0")
 		f.eventually(5*time.Minute, f.hasState(v1alpha1.NoEligibleAgents))
 		f.inject = nil
