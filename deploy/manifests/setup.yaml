@@ -188,8 +188,9 @@ spec:
                       type: string
                     nodeCount:
                       description: NodeCount is the number of Nodes just before the
-                        deletion, if an agent that kept no nodeHistory has recorded
-                        it. It counts as a drop by one.
+                        deletion, if an agent has watched that. It counts as a drop
+                        by one, so that a hold also starts if the stored CRD has no
+                        nodeHistory.
                       format: int64
                       type: integer
                   required:

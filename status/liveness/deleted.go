@@ -120,7 +120,7 @@ func (t *Tracker) Inherit(previous *Tracker) {
 	isRecent := t.clock.Since(t.inheritedAsOf) < DropWindow
 
 	t.history = previous.history
-	t.history.hasListed, t.history.hasMerged = false, false
+	t.history.listedAt, t.history.hasMerged = time.Time{}, false
 	if !isRecent {
 		t.history = history{dropLog: previous.history.dropLog}
 	}

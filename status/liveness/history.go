@@ -48,7 +48,10 @@ type history struct {
 	dropLog
 	// isReported is true if the census comes from the SweepReport, so that the Tracker does not know the names in it.
 	isReported bool
-	hasListed  bool
+	// reported is the census of the SweepReport at the last merge.
+	reported census
+	// listedAt is the time of the last list, for comparison with creationTimestamps. It is zero before the first one.
+	listedAt time.Time
 	// hasMerged is false until the SweepReport has been read. A first list before that waits in unmerged, because the report
 	// may have a later census to compare it with.
 	hasMerged bool
@@ -86,7 +89,16 @@ func (h *history) listed(created []time.Time, missing int, now kube.Time) {
 	} else {
 		h.addObserved(h.count, survivors, now.Local, now)
 	}
-	h.census, h.isReported, h.hasListed = censusOf(created), false, true
+	h.census, h.isReported, h.listedAt = censusOf(created), false, timestampOf(now.Local, now)
+	h.adoptNewest()
+}
+
+// adoptNewest keeps the newest time from going back if its Node was deleted before the list. A reported time that is still later
+// then means that the watch is behind.
+func (h *history) adoptNewest() {
+	if !h.reported.newest.After(h.listedAt) {
+		h.newest = latest(h.newest, h.reported.newest)
+	}
 }
 
 // merge takes the drops of a SweepReport, and its census as the one that the first list is compared with.
@@ -101,18 +113,15 @@ func (h *history) merge(s *v1alpha1.SweepReportStatus, now kube.Time) {
 	case list == nil:
 	case !reported.isLaterThan(list.before):
 		h.addObserved(list.before.count, list.survivors, list.at, now)
-	case !reported.isLaterThan(censusOf(list.created)): // otherwise, another agent has been counting
+	case !reported.newest.After(timestampOf(list.at, now)): // otherwise, another agent has been counting
 		h.addObserved(reported.count, reported.survivors(list.created), list.at, now)
 	}
-	h.hasMerged, h.unmerged = true, nil
+	h.reported, h.hasMerged, h.unmerged = reported, true, nil
 
-	switch {
-	case !reported.isLaterThan(h.census):
-	case !h.hasListed:
+	if h.listedAt.IsZero() && reported.isLaterThan(h.census) {
 		h.census, h.isReported = reported, true
-	case reported.count == h.count:
-		h.newest = reported.newest // its Node is gone, and agents must not keep overwriting each other
 	}
+	h.adoptNewest()
 }
 
 // HasUsableCount reports whether the number of Nodes in a SweepReport is plausible, and recent enough that a lower one would
@@ -126,7 +135,11 @@ func HasUsableCount(s *v1alpha1.SweepReportStatus, now kube.Time) bool {
 func (t *Tracker) NodeHistory() v1alpha1.NodeHistory {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return v1alpha1.NodeHistory{Count: int64(t.history.count), NewestTime: metav1.NewTime(t.history.newest), Drops: t.history.report()}
+	current := t.history.census
+	if t.history.reported.newest.After(current.newest) {
+		current = t.history.reported // a stalled watch must not overwrite a later count
+	}
+	return v1alpha1.NodeHistory{Count: int64(current.count), NewestTime: metav1.NewTime(current.newest), Drops: t.history.report()}
 }
 
 // LastExcess returns the latest time within the DropWindow at which the cluster had lost too many Nodes within the DropWindow
@@ -141,7 +154,7 @@ func (t *Tracker) LastExcess(exceeds func(lost, left int) bool) (excess Drop, fo
 	}
 	drops := log.drops
 	// The agents may have died before they recorded the last deletions.
-	if n := len(drops); n > 0 && h.hasListed && h.count < drops[n-1].To {
+	if n := len(drops); n > 0 && !h.listedAt.IsZero() && h.count < drops[n-1].To {
 		drops = append(slices.Clip(drops), Drop{Time: now.Local, From: h.count, To: h.count})
 	}
 	return lastExcess(drops, now.Local, exceeds)

@@ -1,6 +1,7 @@
 package liveness
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"math"
@@ -18,16 +19,16 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// nodeNamed returns a Node whose age follows from its name. Those that start with "ancient" are the oldest, and those that
-// start with "new" the youngest.
+// nodeNamed returns a Node whose age follows from its name: "ancient" Nodes are the oldest, and "new" ones the youngest. A "next"
+// Node is created just now.
 func nodeNamed(name string) metav1.PartialObjectMetadata {
-	year := 1990
-	if strings.HasPrefix(name, "ancient") {
-		year = 1980
-	} else if strings.HasPrefix(name, "new") {
-		year = 1999
+	prefix, _, _ := strings.Cut(name, "-")
+	year := cmp.Or(map[string]int{"ancient": 1980, "new": 1999}[prefix], 1990)
+	created := metav1.Date(year, 1, 1, 0, 0, 0, 0, time.UTC)
+	if prefix == "next" {
+		created = metav1.Now()
 	}
-	return metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{Name: name, CreationTimestamp: metav1.Date(year, 1, 1, 0, 0, 0, 0, time.UTC)}}
+	return metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{Name: name, CreationTimestamp: created}}
 }
 
 func numbered(prefix string, n int) (names []string) {
@@ -152,7 +153,8 @@ func TestReportIsReadAfterFirstList(t *testing.T) {
 	}{
 		"the count is from before the list": {reported: old, want: "20>9 1m0s"},
 		"a reload comes first":              {reported: old, isReloaded: true, want: "20>9 1m0s"},
-		"the count is from after the list":  {reported: slices.Concat(old[:9], numbered("new", 11))},
+		"the newest Nodes were deleted":     {reported: slices.Concat(old[:9], numbered("new", 11)), want: "20>9 1m0s"},
+		"the count is from after the list":  {reported: slices.Concat(old[:9], numbered("next", 11))},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -188,24 +190,55 @@ func TestOwnCountWaitsForReport(t *testing.T) {
 	}
 }
 
-// TestOnlyTheWatchCounts verifies that a report cannot change the count of an agent that has listed the Nodes, and that agents
-// which agree on the number also agree on what they write.
-func TestOnlyTheWatchCounts(t *testing.T) {
+// TestAgentsAgreeOnCount has one agent that has seen a Node come and go, and one that has only listed afterward.
+func TestAgentsAgreeOnCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		old := numbered("old", 5)
-		tracker, other := NewTracker(nil, nil), NewTracker(nil, nil)
-		applyList(tracker, old...)
-		applyList(other, old...)
+		watching, late := NewTracker(nil, nil), NewTracker(nil, nil)
+		applyList(watching, old...)
 		for _, event := range []watch.EventType{watch.Added, watch.Modified, watch.Deleted} {
-			framework.Equal(t, other.applyEvent(new(nodeNamed("new")), event), nil)
+			framework.Equal(t, watching.applyEvent(new(nodeNamed("next")), event), nil)
 		}
-		framework.Equal(t, describeDrops(other), "6>5")
+		framework.Equal(t, describeDrops(watching), "6>5")
 
-		tracker.Merge(reportOfNodes(numbered("new", 30)...))
-		framework.Equal(t, tracker.NodeHistory().Count, 5)
-		tracker.Merge(reportOf(other))
-		other.Merge(reportOf(tracker))
-		framework.Equal(t, tracker.NodeHistory(), other.NodeHistory())
+		late.Merge(reportOf(watching))
+		applyList(late, old[1:]...)
+		framework.Equal(t, late.NodeHistory().Count, 4)
+		framework.Equal(t, watching.applyEvent(new(nodeNamed(old[0])), watch.Deleted), nil)
+		watching.Merge(reportOf(late))
+		framework.Equal(t, late.NodeHistory(), watching.NodeHistory())
+	})
+}
+
+// TestStalledWatchKeepsLaterCount verifies that an agent passes on a count that its watch has not reached, and does not take it for
+// its own.
+func TestStalledWatchKeepsLaterCount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		old, stalled := numbered("old", 3), NewTracker(nil, nil)
+		applyList(stalled, old...)
+		time.Sleep(time.Minute)
+		report := reportOfNodes(slices.Concat(old, numbered("next", 12))...)
+		stalled.Merge(report)
+		framework.Equal(t, stalled.NodeHistory(), report.NodeHistory)
+
+		for _, name := range numbered("next", 13) {
+			framework.Equal(t, stalled.applyEvent(new(nodeNamed(name)), watch.Added), nil)
+		}
+		framework.Equal(t, stalled.NodeHistory().Count, 16)
+	})
+}
+
+// TestWatchedDropNeedsNoNodeHistory has a report whose CRD has pruned the node history.
+func TestWatchedDropNeedsNoNodeHistory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		old := numbered("old", 20)
+		first, next := NewTracker(nil, nil), NewTracker(nil, nil)
+		applyList(first, old...)
+		for _, name := range old[9:] {
+			framework.Equal(t, first.applyEvent(new(nodeNamed(name)), watch.Deleted), nil)
+		}
+		next.Merge(&v1alpha1.SweepReportStatus{DeletedNodes: first.DeletedNodes()})
+		framework.Equal(t, describeExcess(next), "20>9 0s")
 	})
 }
 

@@ -26,7 +26,7 @@ const (
 	// maxSelectedBytes bounds the records that ReadHistory holds in memory, and maxSelectedContentBytes the content of objects.
 	// A history can expand to 20 GiB.
 	maxSelectedBytes        = 64 << 20
-	maxSelectedContentBytes = 512 << 20
+	maxSelectedContentBytes = 256 << 20
 	// entryOverhead is about what an entry costs in memory beyond its JSON.
 	entryOverhead = 100
 	// maxLeftOut bounds the objects that are remembered only so that selects sees each of them once.
@@ -62,7 +62,7 @@ const removalPageSize = 50
 // ReadHistory returns the records since a time that selects accepts, from the Removals of the named SweepReport. It returns an
 // error only if they cannot be listed. A cluster without their CRD has an empty history.
 //
-// The Removals are untrusted. A damaged one is skipped. If the selected records exceed 64 MiB, or their objects 512 MiB, the Removals
+// The Removals are untrusted. A damaged one is skipped. If the selected records exceed 64 MiB, or their objects 256 MiB, the Removals
 // that add the most are skipped, so that a few forged ones cannot displace the others.
 func ReadHistory(
 	ctx context.Context, client *kube.Client, report string, since time.Time, selects func(*status.UndoRecord) bool,

@@ -3,6 +3,7 @@ package undo
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -314,7 +315,8 @@ func newestFirst(records []status.UndoRecord) []*status.UndoRecord {
 	content := make(map[*status.UndoRecord]string, len(records))
 	for i := range records {
 		text, _ := json.Marshal(&records[i]) // a record that cannot be encoded fails validation
-		content[&records[i]] = string(text)
+		hash := sha256.Sum256(text)
+		content[&records[i]] = string(hash[:])
 	}
 	return slices.SortedFunc(maps.Keys(content), func(a, b *status.UndoRecord) int {
 		return cmp.Or(b.Time.Compare(a.Time), strings.Compare(content[a], content[b]))

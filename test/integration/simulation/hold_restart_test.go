@@ -94,6 +94,8 @@ func TestCountOutlivesAgent(t *testing.T) {
 				f.targetConfig = "trusted: true"
 				agent := f.startCluster(1)[0]
 				workers := numbered("worker", 12)
+				f.createNode(workers[0])
+				f.advance(time.Second) // so that the newest Nodes are among the deleted ones
 				f.addSmallPools(workers...)
 				f.advance(100 * time.Millisecond) // only the shutdown publishes these Nodes
 				f.stopCleanly(agent)

@@ -78,7 +78,7 @@ var cliMutants = []mutant{
 	{"a reporter's old heartbeat does not show that its machine is on", cli, "TestWhyDuringIncident/agent",
 		"api/v1alpha1/helpers.go", "node != s.Reporter ||", "true ||"},
 	{"the sweep of a hold has the agents' configuration", cli, "TestSweepOfHoldUsesAgentsConfig",
-		"cmd/unstale/app/status.go", "held = append(held, flag)", ""},
+		"cmd/unstale/app/status.go", "args = append(args, flag)", ""},
 	{"a plan without --config warns next to an outdated report too", cli, "TestPlanWithoutConfigWarnsAboutAgents",
 		"cmd/unstale/app/plan.go", "c.agents.Reports()", "c.agents.FreshReports()"},
 	{"an outdated report does not show that a machine is on", cli, "TestWhyDuringIncident/agent",
