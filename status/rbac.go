@@ -18,7 +18,7 @@ func Rules(t *Target) []kube.Rule {
 	if t.Objects != nil {
 		rule := kube.Allow(t.Namespace, group, resource, "list")
 		if t.Mode == Enforce {
-			// A get shows whether a deletion without a response has succeeded, and the CLI needs it for undo records.
+			// A get shows whether a deletion without a response has succeeded, and reads the content for a backup or an undo file.
 			// It reveals no more than a list does.
 			rule.Verbs = append(rule.Verbs, "get", "delete")
 		}

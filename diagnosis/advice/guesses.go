@@ -65,10 +65,10 @@ func question(node *scan.Node, name string, guesses []scan.Guess) string {
 	switch {
 	case edited == "":
 		state, noun = deleted, "object"
-		consequence = " Also check that it owns no claim, because the whole object would be deleted, together with everything that it owns."
+		consequence = " The whole object would be deleted, together with everything that it owns."
 	case deleted != "":
 		state, noun = state+", or "+deleted, "state"
-		consequence = " Also check that no claim belongs to " + deleted + ", because the whole object would be deleted, together with everything that it owns."
+		consequence = " All of " + deleted + " would be deleted, together with everything that it owns."
 	}
 	if deleted != "" { // discovery misses some objects that stand for data
 		consequence += " Keep any object that stands for a disk, other data or an address that you still need."

@@ -24,8 +24,6 @@ const (
 	// maxContentBytes limits the records of one backup before compression. The JSON of an object can exceed etcd's limit of
 	// 1.5 MiB, because built-in types are stored as protobuf.
 	maxContentBytes = 4 << 20
-	// A backup is full at maxBatchBytes after compression, so that the oldest content expires in small steps.
-	fullBackupBytes = maxBatchBytes
 	// backupReaders is the number of objects that are read at once.
 	backupReaders = 3
 	// maxRememberedObjects is twice the stale objects that an agent tracks per target.
@@ -158,8 +156,8 @@ func (w *backupWriter) add(ctx context.Context, item *status.Item, record *statu
 		return
 	}
 
-	p := &w.pending
-	if len(p.compressed)+member.Len() > fullBackupBytes || p.contentBytes+line.Len() > maxContentBytes {
+	p := &w.pending // it is kept small, so that the oldest content expires in small steps
+	if len(p.compressed)+member.Len() > maxBatchBytes || p.contentBytes+line.Len() > maxContentBytes {
 		w.flush(ctx)
 	}
 	if len(p.items) == 0 {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"k8s.io/apimachinery/pkg/api/equality"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -90,7 +89,7 @@ func planObject(ctx context.Context, client *kube.Client, c *Change) error {
 		return err
 	case isIncomplete(c, current):
 		c.Manifest = mustMarshal(want.Object)
-		c.Message = strings.TrimSuffix("an interrupted restoration is completed; "+c.Message, "; ")
+		c.addNote("an interrupted restoration is completed")
 	case current.GetUID() == c.Object.UID, equality.Semantic.DeepEqual(withoutGeneratedFields(current).Object, want.Object):
 		c.State = Unchanged
 	default:

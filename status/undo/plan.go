@@ -165,7 +165,7 @@ func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoReco
 		} else if first.State == Pending && !opts.CreateObjects {
 			first.fail(errNoCreate)
 		} else if first.State == Pending && opts.UnconfirmedObjects.Has(first.Object.UID) {
-			first.Message = strings.TrimSuffix(noteUnconfirmed+"; "+first.Message, "; ")
+			first.addNote(noteUnconfirmed)
 		}
 	}
 	return p

@@ -28,7 +28,7 @@ var backupMutants = []mutant{
 	{"backup: an object that does not fit is blocked", sweep, "TestLargeObjects",
 		"status/undo/backup.go", "w.tooLarge.Add(item.Hash, nil)", ""},
 	{"backup: a full Removal is saved", sweep, "TestLargeObjects",
-		"status/undo/backup.go", "len(p.compressed)+member.Len() > fullBackupBytes || ", ""},
+		"status/undo/backup.go", "len(p.compressed)+member.Len() > maxBatchBytes || ", ""},
 	{"backup: a lower size limit blocks the object", sweep, "TestLowerSizeLimitKeepsObject",
 		"status/undo/backup.go", "kube.IsTooLarge(err) && len(p.items) == 1", "false"},
 	{"backup: backups push out no records", simulation, "TestBackupsHaveTheirOwnBudget",

@@ -64,7 +64,7 @@ groups:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalehighremovalrate
       summary: "unstale removed {{ $value | humanize }} entries of target {{ $labels.target }} in the last hour, more than 20% of its current size."
       description: >-
-        This is expected after a scale-down. Otherwise, set paused to true to stop removals, and run "unstale undo --since 1h" to restore what "kubectl get removals" lists.
+        This is expected after a scale-down. Otherwise, set paused to true to stop removals, and run "unstale undo --since 1h --create-objects" to restore what "kubectl get removals" lists.
 
   # An hour is enough for a finalizer or an owner that is about to go away. Node recovery has its own alert.
   - alert: UnstaleEntriesBlocked
