@@ -4,6 +4,7 @@ package agent
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -19,6 +20,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -232,11 +234,11 @@ spec: {nodeName: %s, terminationGracePeriodSeconds: 600, containers: [{name: c, 
 	}
 }
 
-func expectTimestamps(t *testing.T, want string) {
+func expectSysctl(t *testing.T, name, want string) {
 	t.Helper()
-	got, err := os.ReadFile("/proc/sys/net/netfilter/nf_conntrack_timestamp")
+	got, err := os.ReadFile("/proc/sys/" + strings.ReplaceAll(name, ".", "/"))
 	if err != nil || strings.TrimSpace(string(got)) != want {
-		t.Fatalf("got nf_conntrack_timestamp %q and error %v, want %s", got, err, want)
+		t.Fatalf("got %s=%q and error %v, want %s", name, got, err, want)
 	}
 }
 
@@ -263,12 +265,12 @@ func TestKernelModeReload(t *testing.T) {
 	f.clearPodIP("a")
 	f.waitForDecision(conntrack.TargetName, first, verdict.AgeUnknown)
 	f.waitForConnections("Report mode", firstConnection, secondConnection)
-	expectTimestamps(t, "0")
+	expectSysctl(t, conntrack.TimestampSysctl, "0")
 
 	f.options = f.kernelConfig("node, conntrack", nodeTable)
 	f.writeConfig()
 	f.waitForSync(nodeTable.name)
-	expectTimestamps(t, "1")
+	expectSysctl(t, conntrack.TimestampSysctl, "1")
 
 	// The second connection has no timestamp either, but must have begun before this release.
 	f.clearPodIP("b")
@@ -280,11 +282,12 @@ func TestKernelModeReload(t *testing.T) {
 	f.waitFor("the reload", func() bool { return f.agent.config.Load().Paused })
 	f.clearPodIP("c")
 	f.waitForDecision(conntrack.TargetName, third, verdict.IPReleased)
+	expectSysctl(t, conntrack.CountersSysctl, "0") // only service-backends needs it
 	f.waitForConnections("the pause", firstConnection, "udp "+f.podAddress(third, 4000)+" > "+peer)
 }
 
-// TestKernelBackendsEnableTimestamps enforces only service-backends. The agent must enable conntrack timestamps, but keep
-// the connections of its own node's released IPs.
+// TestKernelBackendsEnableTimestamps enforces only service-backends. The agent must enable conntrack timestamps and
+// counters, but keep the connections of its own node's released IPs.
 func TestKernelBackendsEnableTimestamps(t *testing.T) {
 	if !inNetworkNamespace(t) {
 		return
@@ -292,10 +295,11 @@ func TestKernelBackendsEnableTimestamps(t *testing.T) {
 	f := newKernelFixture(t)
 	f.options = f.kernelConfig("service-backends", nodeTable)
 	f.createPod("a", 1)
-	expectTimestamps(t, "0")
+	expectSysctl(t, conntrack.TimestampSysctl, "0")
 	f.start()
 	f.waitForJournal(1)
-	expectTimestamps(t, "1")
+	expectSysctl(t, conntrack.TimestampSysctl, "1")
+	expectSysctl(t, conntrack.CountersSysctl, "1")
 
 	addConnection(t, unix.IPPROTO_UDP, f.podAddress(1, 4000), "192.0.2.1:80")
 	f.clearPodIP("a")
@@ -343,4 +347,40 @@ func TestKernelTimestampsComeLate(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.waitFor("the sysctl after a reset", isEnabled)
+}
+
+// TestKernelBackendsReportLimits verifies that service-backends says what keeps it from resetting clients, and that conntrack works on.
+func TestKernelBackendsReportLimits(t *testing.T) {
+	for name, test := range map[string]struct {
+		enforce string
+		prepare func() error
+		state   v1alpha1.State
+		message string
+	}{
+		"Report mode": {"conntrack", func() error { return nil }, v1alpha1.OK, "until net.netfilter.nf_conntrack_acct is 1"},
+		"IPVS": {"service-backends", func() error {
+			return netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "kube-ipvs0"}})
+		}, v1alpha1.NotInstalled, "IPVS mode"},
+		"no counters": {"service-backends", func() error {
+			const sysctl = "/proc/sys/net/netfilter/nf_conntrack_acct"
+			return errors.Join(unix.Mount(sysctl, sysctl, "", unix.MS_BIND, ""), unix.Mount("", sysctl, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY, ""))
+		}, v1alpha1.Unavailable, "set net.netfilter.nf_conntrack_acct=1 on the node"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if !inNetworkNamespace(t) {
+				return
+			}
+			if err := test.prepare(); err != nil {
+				t.Fatal(err)
+			}
+			f := newKernelFixture(t)
+			f.options = f.kernelConfig(test.enforce, nodeTable)
+			f.start()
+			f.waitFor("the results", func() bool {
+				backends, local := f.agent.recorder.Status(backend.TargetName), f.agent.recorder.Status(conntrack.TargetName)
+				return backends != nil && backends.State == test.state && strings.Contains(backends.Message, test.message) &&
+					local != nil && local.State == v1alpha1.OK
+			})
+		})
+	}
 }

@@ -79,7 +79,16 @@ type Connection struct {
 	TCP bool
 	// Started is when the connection began or, if it predates the kernel's timestamps, a later time. It is zero if unknown.
 	Started time.Time
+	// Packets is nil unless the kernel counts the packets of this connection.
+	Packets *PacketCounts
+	// Unacknowledged is true if the server of a TCP connection has not acknowledged all that the client has sent.
+	Unacknowledged bool
+	// Bypassed is true if some packets may not pass conntrack, as in a flowtable. Packets and Unacknowledged then prove nothing.
+	Bypassed bool
 }
+
+// PacketCounts are the numbers of packets that each side of a connection has sent.
+type PacketCounts struct{ Client, Server uint64 }
 
 // Presence is the result of looking up an entry.
 type Presence string

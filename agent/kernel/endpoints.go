@@ -147,12 +147,15 @@ var protocolNumbers = map[corev1.Protocol]uint8{corev1.ProtocolTCP: 6, corev1.Pr
 func convertSlice(s *discoveryv1.EndpointSlice) backend.Slice {
 	slice := backend.Slice{Endpoints: make([]backend.Endpoint, 0, len(s.Endpoints))}
 	// Only this controller takes addresses from the pods that it refers to. The mirroring controller copies what a user wrote.
-	if s.Labels[discoveryv1.LabelManagedBy] == "endpointslice-controller.k8s.io" {
-		for _, port := range s.Ports {
-			if port.Port != nil {
-				protocol := protocolNumbers[ptr.Deref(port.Protocol, corev1.ProtocolTCP)]
-				slice.Ports = append(slice.Ports, backend.Port{Protocol: protocol, Number: uint16(*port.Port)})
-			}
+	slice.Unmanaged = s.Labels[discoveryv1.LabelManagedBy] != "endpointslice-controller.k8s.io"
+	_, isHeadless := s.Labels[corev1.IsHeadlessService]
+	if name := s.Labels[discoveryv1.LabelServiceName]; name != "" && !isHeadless {
+		slice.Service = s.Namespace + "/" + name
+	}
+	for _, port := range s.Ports {
+		if port.Port != nil {
+			protocol := protocolNumbers[ptr.Deref(port.Protocol, corev1.ProtocolTCP)]
+			slice.Ports = append(slice.Ports, backend.Port{Protocol: protocol, Number: uint16(*port.Port)})
 		}
 	}
 
@@ -167,9 +170,11 @@ func convertSlice(s *discoveryv1.EndpointSlice) backend.Slice {
 				pod = podip.PodRef{Namespace: s.Namespace, Name: ref.Name, UID: string(ref.UID)}
 			}
 		}
+		// With publishNotReadyAddresses, an endpoint stays ready on a dead node. A mirrored endpoint has only that condition.
+		serving := ptr.Deref(endpoint.Conditions.Serving, ptr.Deref(endpoint.Conditions.Ready, true))
 		for _, address := range endpoint.Addresses {
 			if ip, err := netip.ParseAddr(address); err == nil { // not an FQDN
-				slice.Endpoints = append(slice.Endpoints, backend.Endpoint{IP: ip.Unmap(), Pod: pod})
+				slice.Endpoints = append(slice.Endpoints, backend.Endpoint{IP: ip.Unmap(), Pod: pod, NotServing: !serving})
 			}
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/backend"
@@ -34,19 +35,27 @@ metadata: {name: %s, namespace: %s, labels: {endpointslice.kubernetes.io/managed
 addressType: IPv4
 ports: [{name: a, port: 80}, {name: b, port: 53, protocol: UDP}, {name: c, port: 9, protocol: SCTP}, {name: all}]
 endpoints:
-- {addresses: [%s], nodeName: node-1, conditions: {ready: false}, targetRef: {kind: Pod, namespace: %[2]s, name: web, uid: uid}}
+- {addresses: [%s], nodeName: node-1, conditions: {ready: true}, targetRef: {kind: Pod, namespace: %[2]s, name: web, uid: uid}}
 `
 
 func TestConvertSlice(t *testing.T) {
 	ports := []backend.Port{{Protocol: 6, Number: 80}, {Protocol: 17, Number: 53}, {Protocol: 132, Number: 9}}
 	withPod := []backend.Endpoint{{IP: netip.MustParseAddr("10.0.0.1"), Pod: webPod}}
 	withoutPod := []backend.Endpoint{{IP: withPod[0].IP}}
+	notServing := []backend.Endpoint{{IP: withPod[0].IP, Pod: webPod, NotServing: true}}
+	const ofService = "labels: {kubernetes.io/service-name: web, "
 	tests := []struct {
 		name, old, new string
 		want           backend.Slice
 	}{
 		{"managed", "", "", backend.Slice{Ports: ports, Endpoints: withPod}},
-		{"mirrored", "endpointslice-controller", "endpointslicemirroring-controller", backend.Slice{Endpoints: withPod}},
+		{"mirrored", "endpointslice-controller", "endpointslicemirroring-controller", backend.Slice{Unmanaged: true, Ports: ports, Endpoints: withPod}},
+		{"of a Service", "labels: {", ofService, backend.Slice{Service: "ns/web", Ports: ports, Endpoints: withPod}},
+		{"headless", "labels: {", ofService + `service.kubernetes.io/headless: "", `, backend.Slice{Ports: ports, Endpoints: withPod}},
+		{"no conditions", "ready: true", "", backend.Slice{Ports: ports, Endpoints: withPod}},
+		{"terminating", "ready: true", "ready: false, serving: true", backend.Slice{Ports: ports, Endpoints: withPod}},
+		{"published although unready", "ready: true", "ready: true, serving: false", backend.Slice{Ports: ports, Endpoints: notServing}},
+		{"only unready", "ready: true", "ready: false", backend.Slice{Ports: ports, Endpoints: notServing}},
 		{"not a pod", "kind: Pod", "kind: Node", backend.Slice{Ports: ports, Endpoints: withoutPod}},
 		{"no UID", ", uid: uid", "", backend.Slice{Ports: ports, Endpoints: withoutPod}},
 		{"other namespace", "Pod, namespace: ns", "Pod, namespace: victim", backend.Slice{Ports: ports, Endpoints: withoutPod}},
@@ -174,6 +183,8 @@ func (c oneConnection) ReadDNAT(_ context.Context, filter *dataplane.IPFilter, v
 	}
 	return nil
 }
+
+func (oneConnection) CheckResets() v1alpha1.Result { return v1alpha1.Result{State: v1alpha1.OK} }
 
 func TestSliceWatch(t *testing.T) {
 	server := apiserver.Shared(t)

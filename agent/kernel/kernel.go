@@ -171,17 +171,14 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		if !ok {
 			continue
 		}
-		wg.Go(func() { c.collectBackends(ctx, table, informer) })
-		if !target.Enforce && c.Modes[backend.TargetName] != status.Enforce { // both compare the start times of connections
-			continue
+		resetsBackends := c.Modes[backend.TargetName] == status.Enforce
+		if target.Enforce || resetsBackends {
+			c.keepEnabled(ctx, &wg, conntrack.TimestampSysctl, table.EnableTimestamps, "to tell which connections predate a release")
 		}
-		// The first attempt precedes the first sweep. The module may load later, or somebody may reset the sysctl.
-		enabled := c.enableTimestamps(table, true)
-		wg.Go(func() {
-			for sleep.For(ctx, time.Second) == nil {
-				enabled = c.enableTimestamps(table, enabled)
-			}
-		})
+		if resetsBackends {
+			c.keepEnabled(ctx, &wg, conntrack.CountersSysctl, table.EnableCounters, "to tell whether a Service's backend still answers")
+		}
+		wg.Go(func() { c.collectBackends(ctx, table, informer) })
 	}
 
 	// Discard client-go's log output. The watch error handler reports failures.
@@ -201,16 +198,26 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 	return nil
 }
 
-// enableTimestamps reports whether conntrack timestamps are on. It logs a failure only if warn is true.
-func (c *Cleaner) enableTimestamps(table *conntrack.Table, warn bool) bool {
-	changed, err := table.EnableTimestamps()
-	if err != nil && warn {
-		c.Log.Warn("failed to enable conntrack timestamps; all connections are kept until a retry succeeds", zap.Error(err))
+// keepEnabled sets a sysctl now, so that it precedes the first sweep. It then checks it every second until ctx is canceled,
+// because the module may load later, or somebody may reset the sysctl.
+func (c *Cleaner) keepEnabled(ctx context.Context, wg *sync.WaitGroup, sysctl string, enable func() (changed bool, err error), purpose string) {
+	failing := false
+	attempt := func() {
+		changed, err := enable()
+		if err != nil && !failing {
+			c.Log.Warn("failed to set "+sysctl+"=1, which is needed "+purpose+"; retrying", zap.Error(err))
+		}
+		if changed {
+			c.Log.Info("set " + sysctl + "=1 " + purpose + "; it is not reset on exit")
+		}
+		failing = err != nil
 	}
-	if changed {
-		c.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to tell which connections predate a release; it is not reset on exit")
-	}
-	return err == nil
+	attempt()
+	wg.Go(func() {
+		for sleep.For(ctx, time.Second) == nil {
+			attempt()
+		}
+	})
 }
 
 func (c *Cleaner) newReservationCollector(client *cri.Client) *hostlocal.Collector {

@@ -55,7 +55,7 @@ func (m *Metrics) ObserveRelease(reason verdict.Reason) {
 func (m *Metrics) ObserveRemovals(reports []scrub.TargetReport, now time.Time) {
 	for i := range reports {
 		for _, f := range reports[i].Findings {
-			if f.Removed {
+			if f.Removed && !f.Since.IsZero() { // an unresponsive backend has not released its IP
 				m.removalDuration.Observe(now.Sub(f.Since).Seconds())
 			}
 		}

@@ -30,6 +30,8 @@ func LogFinding(log *zap.Logger, table string, f verdict.Finding) {
 		log.Info("entry removed", fields...)
 	case f.Reason == verdict.SandboxLost:
 		log.Warn("found entry for lost pod sandbox", fields...)
+	case f.Reason == verdict.BackendUnresponsive, f.Reason == verdict.NoOtherBackend, f.Reason == verdict.TrafficUnknown:
+		log.Info("found connection to Service backend that does not serve", fields...)
 	default:
 		log.Info("found entry for released IP", fields...)
 	}

@@ -13,6 +13,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/backend"
@@ -114,11 +115,15 @@ func (v *View) Plan(ctx context.Context) (reports []status.TargetReport, possibl
 		}
 		results[i].Message = cmp.Or(results[i].Message,
 			fmt.Sprintf("checked only the connections of released IPs, of which an agent has recorded %d", len(results[i].SweptIPs)))
-		backends := scrub.TargetReport{Target: backend.TargetName}
 		unknown, total, err := v.findUnknownBackends(ctx, table, results[i].Findings)
-		backends.State, backends.Message = dataplane.StateOf(err)
-		backends.Message = cmp.Or(backends.Message, fmt.Sprintf("checked the backends of forwarded connections, of which this node has %d; "+
-			"that leaves out TCP connections that are still being opened or are closing, so a client that keeps retrying can still be stuck", total))
+		limits := table.CheckResets()
+		limits.AddMessage(v1alpha1.OK, fmt.Sprintf("checked the backends of forwarded connections, of which this node has %d; "+
+			"that leaves out TCP connections that are still being opened or are closing, so a client that keeps retrying can still be stuck; "+
+			"only a running agent sees whether a backend that is still listed, as on a dead node, has stopped answering", total))
+		backends := scrub.TargetReport{Target: backend.TargetName, State: limits.State, Message: limits.Message}
+		if err != nil {
+			backends.State, backends.Message = dataplane.StateOf(err)
+		}
 		results, possiblyStale = append(results, backends), unknown
 	}
 	for _, result := range slices.Concat(results, v.reservations) {

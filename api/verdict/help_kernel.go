@@ -75,6 +75,20 @@ var kernelHelp = HelpSection{
 			Meaning: "The pod lost its sandbox, although its status still lists the IP.",
 		},
 		{
+			Name: "NoOtherBackend", Verdict: "Keep",
+			Meaning: "The connection's backend does not serve, but one of its Services has no other backend. A reset might not help the client, and the connection can resume if the backend returns.",
+			Advice:  "Restore a backend of the Service that the message names.",
+		},
+		{
+			Name: "TrafficUnknown", Verdict: "Keep",
+			Meaning: "The connection's backend does not serve, but the agent cannot see whether it still answers. Either the kernel does not count the connection's packets, or they bypass conntrack through a flowtable.",
+			Advice:  "Enforcing `service-backends` sets the sysctl `net.netfilter.nf_conntrack_acct=1`, which covers the connections that begin afterward. To preview removals, set it yourself. If the backend's node is dead, `unstale why NODE` tells how to delete its pods, which also ends these connections.",
+		},
+		{
+			Name: "BackendUnresponsive", Verdict: "Remove",
+			Meaning: "The connection's backend has left its Service or is not serving, as on a dead node, and the Service has another. The TCP client has unacknowledged data and has sent again, and 10 seconds later the backend has still sent nothing.",
+		},
+		{
 			Name: "PolicyNotApplied", Verdict: "Keep",
 			Meaning: "A pod on Windows has the ACLs of an earlier pod with its IP, and lacks those of a NetworkPolicy that selects it. Removing the earlier pod's ACLs could open it to all traffic.",
 			Advice:  "Recreate the pod that the message names. Until then, the earlier pod's rules apply to it.",

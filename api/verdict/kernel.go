@@ -12,6 +12,8 @@ const (
 	SandboxLost     Reason = "SandboxLost"     // the IP is in the pod's status, but the sandbox no longer exists
 	SandboxNotFound Reason = "SandboxNotFound" // the runtime does not list the sandbox of an IP reservation
 	NotMember       Reason = "NotMember"       // the IP was reused by a pod that the set or policy does not select
+
+	BackendUnresponsive Reason = "BackendUnresponsive" // a Service's backend does not serve, and has stopped answering the connection
 )
 
 // Reasons for keeping a kernel table entry or delaying its removal.
@@ -27,6 +29,9 @@ const (
 	ReleaseNotObserved Reason = "ReleaseNotObserved" // the IP has no owner, but no release was observed
 
 	NotNodeLocal Reason = "NotNodeLocal" // the IP may be reused on another node, where the agent would not observe it
+
+	NoOtherBackend Reason = "NoOtherBackend" // the backend does not serve, but the client has nowhere else to go
+	TrafficUnknown Reason = "TrafficUnknown" // the backend does not serve, but conntrack does not show whether it answers
 )
 
 // Forwarding describes the connections that DNAT sent from one destination to one backend.

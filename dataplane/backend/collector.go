@@ -37,13 +37,15 @@ type Table interface {
 	// ReadDNAT visits the connections that DNAT sent to an IP in filter. It must skip TCP connections that are not established.
 	ReadDNAT(ctx context.Context, filter *dataplane.IPFilter, visit func(e dataplane.Entry, protocol uint8, port uint16)) error
 	Remove(context.Context, []dataplane.Entry) []dataplane.Outcome
+	// CheckResets returns OK without a message, unless something keeps some or all clients from being reset.
+	CheckResets() v1alpha1.Result
 }
 
-// Collector removes the connections to the dead backends among those that have left an Index. All fields are required.
+// Collector removes the connections to the dead backends among those that an Index has withdrawn. All fields are required.
 type Collector struct {
 	Index       *Index
 	Table       Table
-	GracePeriod time.Duration // how long an IP must be absent from all slices
+	GracePeriod time.Duration // how long an IP must be absent from all slices, or a connection silent
 	Enforce     bool
 	// GetPod reads the pod with the given name from the API server. It returns nil only if the API server confirms that there is none.
 	GetPod func(context.Context, podip.PodRef) (*podip.Pod, error)
@@ -56,32 +58,39 @@ type Collector struct {
 // Run sweeps until ctx is canceled.
 func (c *Collector) Run(ctx context.Context) {
 	c.Index.startCollecting()
-	var reportedAt time.Time
+	var reportedAt, dumpedAt time.Time
 	var backoff time.Duration
+	var seen observation
 	reportedErr := errNotListed // a start is not worth a report
 	for pause := time.Second; sleep.For(ctx, pause) == nil; {
 		pause = time.Second
 		start := time.Now()
 		due, err := c.Index.due(c.GracePeriod)
 		upToDate := errors.Is(err, reportedErr) && (err != nil || start.Sub(reportedAt) < cmp.Or(backoff, recheckInterval))
-		if len(due) == 0 && upToDate {
+		isWatching := err == nil && (len(seen.connected) > 0 || c.Index.withdrawnSince(seen.readAt))
+		observationIsDue := isWatching && start.Sub(dumpedAt) >= answerTimeout
+		if len(due) == 0 && !observationIsDue && upToDate {
 			continue
 		}
 		reportedAt, reportedErr = start, err
 
-		report := scrub.TargetReport{Target: TargetName, State: v1alpha1.OK, SweptIPs: map[netip.Addr]bool{}}
+		report := scrub.TargetReport{Target: TargetName, SweptIPs: map[netip.Addr]bool{}}
+		previous := seen.silences
+		seen = observation{} // a silence counts only if nothing has failed since it began
 		if err == nil {
+			current := newObservation(c.Index, previous, c.GracePeriod)
 			var entries map[netip.Addr][]dataplane.Entry
 			var truncated bool
-			entries, truncated, err = c.read(ctx, due)
-			dump := time.Since(start)
-			pause = max(pause, 50*dump)         // spend at most 2% of the time on dumps
-			pause = min(pause, 15*time.Second)  // but do not delay a reset by more than 15 seconds
-			pause = max(pause, 15*dump)         // unless dumps are so slow that they would take over 7% of the time
-			pause = min(pause, recheckInterval) // however slow they are, keep checking the table
+			entries, truncated, err = c.read(ctx, due, &current)
+			dumpedAt = time.Now()
+			pause = pauseAfter(dumpedAt.Sub(start))
 			if err == nil {
+				seen = current
+				c.Index.forgetFormer(seen.readAt, seen.connected)
+				err = c.removeUnanswered(ctx, seen.findings) // before the lookups, during which a backend could answer
 				c.sweep(ctx, due, entries, truncated, &report)
-				err = c.Index.failure() // also of the IPs that this sweep did not cover
+				report.Findings = mergeFindings(report.Findings, seen.findings)
+				err = cmp.Or(c.Index.failure(), err) // also of the IPs that this sweep did not cover
 			} else {
 				c.dropOverdue(due)
 			}
@@ -89,12 +98,46 @@ func (c *Collector) Run(ctx context.Context) {
 		if ctx.Err() != nil && len(report.Findings) == 0 {
 			return
 		}
+		limits := c.Table.CheckResets()
+		report.State, report.Message = limits.State, limits.Message
 		if err != nil {
 			report.State, report.Message = dataplane.StateOf(err)
 		}
 		backoff = report.NextBackoff(backoff, recheckInterval)
 		c.OnReports([]scrub.TargetReport{report}, time.Since(start))
 	}
+}
+
+// pauseAfter returns how long to leave the table alone after a dump that took the given time.
+func pauseAfter(dump time.Duration) time.Duration {
+	pause := max(time.Second, 50*dump) // spend at most 2% of the time on dumps
+	pause = min(pause, 15*time.Second) // but do not delay a reset by more than 15 seconds
+	pause = max(pause, 15*dump)        // unless dumps are so slow that they would take over 7% of the time
+	return min(pause, recheckInterval) // however slow they are, keep checking the table
+}
+
+// removeUnanswered removes the stale connections among the findings of an observation. It returns an error if one remains.
+func (c *Collector) removeUnanswered(ctx context.Context, findings []scrub.Finding) error {
+	c.remove(ctx, findings)
+	if i := slices.IndexFunc(findings, func(f scrub.Finding) bool { return f.Reason == verdict.Unconfirmed }); i >= 0 {
+		return errors.New(findings[i].Message)
+	}
+	return nil
+}
+
+// mergeFindings adds the findings of an observation to those about pods. Where a pod is known to be dead, they would only repeat
+// or contradict that.
+func mergeFindings(byPod, observed []scrub.Finding) []scrub.Finding {
+	isDead := map[netip.Addr]bool{}
+	for i := range byPod {
+		isDead[byPod[i].IP] = isDead[byPod[i].IP] || byPod[i].Verdict == verdict.Remove
+	}
+	for _, f := range observed {
+		if f.Removed || !isDead[f.IP] {
+			byPod = append(byPod, f)
+		}
+	}
+	return byPod
 }
 
 // dropOverdue gives up on the departures that have been due for recheckInterval, which an unreadable table would let pile up.
@@ -106,17 +149,25 @@ func (c *Collector) dropOverdue(due map[netip.Addr]*departure) {
 	}
 }
 
-// read returns the connections to the former backends, except for those that are known to have begun after they left.
+// read returns the connections to the former backends, except for those that are known to have begun after they left. The same
+// dump fills the observation.
 func (c *Collector) read(
-	ctx context.Context, due map[netip.Addr]*departure,
+	ctx context.Context, due map[netip.Addr]*departure, o *observation,
 ) (entries map[netip.Addr][]dataplane.Entry, truncated bool, err error) {
 	filter := dataplane.NewIPFilter()
 	for ip := range due {
 		filter.Add(ip)
 	}
+	for ip := range o.listings {
+		filter.Add(ip)
+	}
 	entries = map[netip.Addr][]dataplane.Entry{}
 	count := 0
 	err = c.Table.ReadDNAT(ctx, filter, func(e dataplane.Entry, protocol uint8, port uint16) {
+		isUnanswered := protocol == protocolTCP && o.add(&e, port)
+		if due[e.IP] == nil || isUnanswered && c.Enforce {
+			return
+		}
 		served := func(b formerBackend) bool {
 			return slices.Contains(b.ports, Port{Protocol: protocol, Number: port}) && e.Connection.Started.Before(b.heldUntil)
 		}
@@ -159,9 +210,7 @@ func (c *Collector) sweep(
 			report.Findings = append(report.Findings, finding)
 		}
 	}
-	if c.Enforce && ctx.Err() == nil {
-		c.remove(ctx, report.Findings)
-	}
+	c.remove(ctx, report.Findings)
 
 	now := time.Now()
 	retryAt, failures := map[netip.Addr]time.Time{}, map[netip.Addr]string{}
@@ -239,8 +288,11 @@ func decideEntry(e *dataplane.Entry, pods verdict.Decision, nodePods []podip.Pod
 	return pods
 }
 
-// remove removes the entries whose verdict is Remove, and updates findings in place.
+// remove removes the entries whose verdict is Remove if the target is enforced, and updates findings in place.
 func (c *Collector) remove(ctx context.Context, findings []scrub.Finding) {
+	if !c.Enforce || ctx.Err() != nil {
+		return
+	}
 	var stale []*scrub.Finding
 	var entries []dataplane.Entry
 	for i := range findings {

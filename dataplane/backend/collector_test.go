@@ -36,9 +36,10 @@ var (
 )
 
 type flow struct {
-	ip      netip.Addr
-	port    backend.Port
-	started time.Time
+	ip         netip.Addr
+	port       backend.Port
+	started    time.Time
+	hangsSince time.Time // zero while the backend answers
 }
 
 // fixture runs a Collector on a fake table and API server. Tests hold mu except while they wait.
@@ -52,6 +53,7 @@ type fixture struct {
 	nodePods []podip.Pod
 	dumpTime time.Duration
 	onGet    func()
+	limits   v1alpha1.Result
 	logs     *observer.ObservedLogs
 
 	getErr, readErr, removeErr error
@@ -61,9 +63,21 @@ type fixture struct {
 
 // run calls test in virtual time. At the start, the slice "a" lists web, which has one connection.
 func run(t *testing.T, enforce bool, test func(*fixture)) {
+	runEmpty(t, enforce, func(f *fixture) {
+		f.list("a", web, http)
+		f.MarkCurrent()
+		f.connect(ip, http)
+		f.wait(time.Minute)
+		test(f)
+	})
+}
+
+// runEmpty calls test in virtual time, with an empty Index and table.
+func runEmpty(t *testing.T, enforce bool, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{
 			Index: backend.NewIndex(), t: t, flows: map[string]flow{}, pods: map[string]*podip.Pod{"web": {PodRef: web}}, onGet: func() {},
+			limits: v1alpha1.Result{State: v1alpha1.OK},
 		}
 		core, logs := observer.New(zap.InfoLevel)
 		f.logs = logs
@@ -87,11 +101,6 @@ func run(t *testing.T, enforce bool, test func(*fixture)) {
 		defer cancel()
 		defer f.lock()()
 		wg.Go(func() { collector.Run(ctx) })
-
-		f.list("a", web, http)
-		f.MarkCurrent()
-		f.connect(ip, http)
-		f.wait(time.Minute)
 		test(f)
 	})
 }
@@ -121,7 +130,7 @@ func (f *fixture) ReadDNAT(_ context.Context, filter *dataplane.IPFilter, visit 
 	}
 	for id, c := range f.flows {
 		if filter.Has(c.ip) {
-			visit(dataplane.Entry{IP: c.ip, Text: id, Connection: &dataplane.Connection{Started: c.started}}, c.port.Protocol, c.port.Number)
+			visit(dataplane.Entry{IP: c.ip, Text: id, Key: []byte(id), Connection: c.connection()}, c.port.Protocol, c.port.Number)
 		}
 	}
 	return f.readErr
@@ -139,6 +148,11 @@ func (f *fixture) Remove(_ context.Context, entries []dataplane.Entry) []datapla
 		delete(f.flows, e.Text)
 	}
 	return slices.Repeat([]dataplane.Outcome{{Result: dataplane.Removed}}, len(entries))
+}
+
+func (f *fixture) CheckResets() v1alpha1.Result {
+	defer f.lock()()
+	return f.limits
 }
 
 func (f *fixture) connect(ip netip.Addr, port backend.Port) {
@@ -208,6 +222,10 @@ func TestRelease(t *testing.T) {
 				f.list("b", podip.PodRef{Name: "forged", UID: strconv.Itoa(i)}, http)
 			}
 			f.unlist("b")
+		}, 1, ""},
+		{"its slice is not managed", func(f *fixture) {
+			_ = f.Set("a", backend.Slice{Unmanaged: true, Ports: []backend.Port{http}, Endpoints: []backend.Endpoint{{IP: ip, Pod: web}}})
+			f.kill()
 		}, 1, ""},
 		{"held on this node", func(f *fixture) {
 			f.nodePods = []podip.Pod{{PodRef: stranger, IPs: []netip.Addr{ip}}}

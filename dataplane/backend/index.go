@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"errors"
 	"net/netip"
 	"slices"
@@ -13,9 +14,11 @@ import (
 
 // Slice is the part of an EndpointSlice that matters for connections. It must not be modified once it is in an Index.
 type Slice struct {
-	// Ports are the ports whose connections may be removed when an endpoint leaves. Without any, the slice only protects
-	// its IPs.
-	Ports     []Port
+	// Service is the namespace and name of the slice's Service. It is empty if no proxy forwards connections to the slice.
+	Service string
+	// Unmanaged means that the addresses may not be those of the endpoints' pods, so that the end of a pod proves nothing.
+	Unmanaged bool
+	Ports     []Port // an Index sorts them
 	Endpoints []Endpoint
 }
 
@@ -25,10 +28,17 @@ type Port struct {
 	Number   uint16
 }
 
-// Endpoint is an address in a Slice, whatever its conditions.
+const protocolTCP = 6
+
+func (p Port) compare(other Port) int {
+	return cmp.Or(cmp.Compare(p.Protocol, other.Protocol), cmp.Compare(p.Number, other.Number))
+}
+
+// Endpoint is an address in a Slice.
 type Endpoint struct {
-	IP  netip.Addr
-	Pod podip.PodRef // zero if there is no pod whose end would prove that the endpoint is dead
+	IP         netip.Addr
+	Pod        podip.PodRef // zero if there is no pod whose end would prove that the endpoint is dead
+	NotServing bool
 }
 
 // Anyone who can write an EndpointSlice can add endpoints and cause departures, so both are limited.
@@ -42,7 +52,10 @@ const (
 var ErrTooLarge = errors.New("the EndpointSlices need more than 64 MiB of memory")
 
 func (s Slice) size() int {
-	size := 4 * len(s.Ports)
+	if len(s.Endpoints) == 0 {
+		return 0 // it is not kept
+	}
+	size := len(s.Service) + 4*len(s.Ports)
 	for _, e := range s.Endpoints {
 		size += recordBytes + len(e.Pod.Name) + len(e.Pod.UID)
 	}
@@ -78,8 +91,7 @@ type formerBackend struct {
 
 var errNotListed = errors.New("the EndpointSlices have not been listed yet")
 
-// Index holds the cluster's EndpointSlices, and remembers the IPs that leave them once a Collector runs. It is safe for
-// concurrent use.
+// Index holds the cluster's EndpointSlices, and remembers the IPs that leave them. It is safe for concurrent use.
 type Index struct {
 	mu         sync.Mutex
 	slices     map[string]Slice   // by namespace and name
@@ -90,6 +102,10 @@ type Index struct {
 	err        error     // why the slices may be out of date
 	syncedAt   time.Time // when err last became nil
 	currentAt  time.Time // the last sign that the slices were up to date
+
+	former      []formerSlice // oldest first
+	formerSize  int           // their estimated bytes
+	withdrawnAt time.Time     // when a backend last stopped serving in a slice
 }
 
 // NewIndex returns an Index whose slices are unknown until MarkCurrent is called.
@@ -123,6 +139,7 @@ func (x *Index) Interrupt(err error) {
 // Set adds or replaces a slice. A Slice without endpoints deletes it. If Set returns ErrTooLarge, the Index is empty and
 // interrupted, and the caller must list again.
 func (x *Index) Set(key string, slice Slice) error {
+	slices.SortFunc(slice.Ports, Port.compare)
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.setLocked(key, slice); x.size <= maxBytes {
@@ -168,33 +185,50 @@ func (x *Index) setLocked(key string, slice Slice) {
 		before, after = before[:len(before)-1], after[:len(after)-1]
 	}
 
-	remains := make(map[Endpoint]bool, len(after))
+	if old.Service == slice.Service && slices.Equal(old.Ports, slice.Ports) {
+		x.noteWithdrawalsLocked(Slice{Service: old.Service, Ports: old.Ports, Endpoints: before}, after, now)
+	} else {
+		x.noteWithdrawalsLocked(old, nil, now)
+	}
+
+	type podIP struct {
+		ip  netip.Addr
+		pod podip.PodRef
+	}
+	remains := make(map[podIP]bool, len(after)) // a change of readiness is no departure
 	for _, e := range after {
-		remains[e] = true
+		remains[podIP{e.IP, e.Pod}] = true
 		x.listings[e.IP]++
 	}
 	for _, e := range before {
 		if x.listings[e.IP]--; x.listings[e.IP] == 0 {
 			delete(x.listings, e.IP)
 		}
-		if remains[e] || !x.collecting {
+		if remains[podIP{e.IP, e.Pod}] || !x.collecting {
 			continue
 		}
-
-		var backends []formerBackend
-		if earlier := x.departures[e.IP]; earlier != nil {
-			backends = slices.DeleteFunc(slices.Clone(earlier.backends), func(b formerBackend) bool {
-				return b.pod == e.Pod && slices.Equal(b.ports, old.Ports)
-			})
-			x.forgetLocked(earlier)
+		left := formerBackend{pod: e.Pod, ports: old.Ports, heldUntil: x.currentAt}
+		if old.Unmanaged {
+			left.ports = nil // the pod can only protect the IP
 		}
-		backends = append(backends, formerBackend{pod: e.Pod, ports: old.Ports, heldUntil: x.currentAt})
-		if len(backends) > maxBackendsPerIP {
-			backends = []formerBackend{{}} // like an endpoint without a pod, this prevents the release
-		}
-		x.departures[e.IP] = &departure{ip: e.IP, since: now, backends: backends}
-		x.size += x.departures[e.IP].size()
+		x.departLocked(e.IP, left, now)
 	}
+}
+
+func (x *Index) departLocked(ip netip.Addr, left formerBackend, now time.Time) {
+	var backends []formerBackend
+	if earlier := x.departures[ip]; earlier != nil {
+		backends = slices.DeleteFunc(slices.Clone(earlier.backends), func(b formerBackend) bool {
+			return b.pod == left.pod && slices.Equal(b.ports, left.ports)
+		})
+		x.forgetLocked(earlier)
+	}
+	backends = append(backends, left)
+	if len(backends) > maxBackendsPerIP {
+		backends = []formerBackend{{}} // like an endpoint without a pod, this prevents the release
+	}
+	x.departures[ip] = &departure{ip: ip, since: now, backends: backends}
+	x.size += x.departures[ip].size()
 }
 
 func (x *Index) forgetLocked(d *departure) {

@@ -14,14 +14,23 @@ import (
 // TargetName is the target name for Table.
 const TargetName = "conntrack"
 
+// These sysctls make the kernel record more about each connection that begins while they are 1.
+const (
+	TimestampSysctl = "net.netfilter.nf_conntrack_timestamp"
+	CountersSysctl  = "net.netfilter.nf_conntrack_acct"
+)
+
 // Attribute types from linux/netfilter/nfnetlink_conntrack.h.
 const (
-	ctaTupleOrig  = 1 // enum ctattr_type
-	ctaTupleReply = 2
-	ctaProtoInfo  = 4
-	ctaID         = 12
-	ctaZone       = 18
-	ctaTimestamp  = 20
+	ctaTupleOrig     = 1 // enum ctattr_type
+	ctaTupleReply    = 2
+	ctaStatus        = 3
+	ctaProtoInfo     = 4
+	ctaCountersOrig  = 9
+	ctaCountersReply = 10
+	ctaID            = 12
+	ctaZone          = 18
+	ctaTimestamp     = 20
 
 	ctaTupleIP    = 1 // enum ctattr_tuple
 	ctaTupleProto = 2
@@ -49,8 +58,9 @@ type tuple struct {
 
 type flow struct {
 	original, reply tuple
-	protocolInfo    []byte    // payload of CTA_PROTOINFO
 	started         time.Time // zero if timestamps are disabled
+	// These are the payloads of attributes, or nil. They are parsed only for the few flows that match.
+	status, protocolInfo, originalCounters, replyCounters []byte
 }
 
 // parseFlow parses the attributes of a dump message. It returns nfnetlink.ErrMalformed unless both tuples are present
@@ -63,8 +73,14 @@ func parseFlow(b []byte) (flow, error) {
 			err = f.original.parse(value)
 		case ctaTupleReply:
 			err = f.reply.parse(value)
+		case ctaStatus:
+			f.status = value
 		case ctaProtoInfo:
 			f.protocolInfo = value
+		case ctaCountersOrig:
+			f.originalCounters = value
+		case ctaCountersReply:
+			f.replyCounters = value
 		case ctaTimestamp:
 			f.started, err = parseStart(value)
 		}
@@ -211,6 +227,6 @@ func (f *flow) newEntry(ip netip.Addr, family byte, keyAttrs []byte) dataplane.E
 		IP:         ip,
 		Text:       f.format(),
 		Key:        append([]byte{family}, keyAttrs...),
-		Connection: &dataplane.Connection{TCP: f.original.protocol == protocolTCP, Started: f.started},
+		Connection: f.connection(),
 	}
 }

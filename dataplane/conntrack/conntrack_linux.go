@@ -1,19 +1,16 @@
 package conntrack
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
 	"net/netip"
-	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/nfnetlink"
@@ -28,7 +25,8 @@ import (
 type Table struct {
 	mu              sync.Mutex
 	timestampsSince time.Time // zero while timestamps are off
-	enableErr       error     // why the last EnableTimestamps failed; nil if it succeeded or was never called
+	// These say why the last EnableTimestamps or EnableCounters failed. They are nil if it succeeded or was never called.
+	timestampsErr, countersErr error
 }
 
 const (
@@ -37,19 +35,8 @@ const (
 	conntrackGet    = 1<<8 | 1
 	conntrackDelete = 1<<8 | 2
 	conntrackStats  = 1<<8 | 5
-	// From nfnetlink_conntrack.h and nf_conntrack_tcp.h.
-	ctaProtoInfoTCP = 1
-	ctaTCPState     = 1
-	tcpEstablished  = 3
 	// deleteBatchSize limits the deletes in flight, so that their acknowledgments fit in the socket's receive buffer.
 	deleteBatchSize = 100
-)
-
-// Paths of the nf_conntrack_timestamp sysctl. /proc/sys is read-only in containers, so the chart mounts the same
-// directory at /run/netfilter.
-const (
-	timestampSysctl        = "/proc/sys/net/netfilter/nf_conntrack_timestamp"
-	mountedTimestampSysctl = "/run/netfilter/nf_conntrack_timestamp"
 )
 
 // Read dumps both IP families and calls visit for each entry that matches filter. With an empty filter it only checks
@@ -140,29 +127,7 @@ func (t *Table) dump(ctx context.Context, filter *dataplane.IPFilter, visit func
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.enableErr
-}
-
-// isOpenDNAT reports whether DNAT changed the flow's destination and, for TCP, whether the connection is established. It
-// compares the tuples, because an entry that was inserted through netlink has no NAT status.
-func (f *flow) isOpenDNAT() bool {
-	unchanged := bytes.Equal(f.reply.source, f.original.destination) && bytes.Equal(f.reply.sourcePort, f.original.destinationPort)
-	if unchanged || f.reply.sourcePort == nil {
-		return false
-	}
-	return f.original.protocol != protocolTCP ||
-		bytes.Equal(findAttr(findAttr(f.protocolInfo, ctaProtoInfoTCP), ctaTCPState), []byte{tcpEstablished})
-}
-
-// findAttr returns the payload of an attribute, or nil if b has none or is malformed before it.
-func findAttr(b []byte, want uint16) (found []byte) {
-	_ = nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
-		if kind == want {
-			found = value
-		}
-		return nil
-	})
-	return found
+	return t.timestampsErr
 }
 
 // newHeader encodes a struct nfgenmsg for an address family, with version 0 and resource ID 0.
@@ -230,39 +195,3 @@ func deleteFlows(ctx context.Context, conn *nfnetlink.Conn, entries []dataplane.
 
 // Restore returns dataplane.ErrRecreated, because the kernel recreates entries from traffic.
 func (*Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrRecreated }
-
-// checkTimestamps returns the time since which the kernel is known to record start times, or zero if it does not now.
-func (t *Table) checkTimestamps() time.Time {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if value, _ := os.ReadFile(timestampSysctl); string(value) != "1\n" {
-		t.timestampsSince = time.Time{}
-	} else if t.timestampsSince.IsZero() {
-		t.timestampsSince = time.Now()
-	}
-	return t.timestampsSince
-}
-
-// EnableTimestamps sets net.netfilter.nf_conntrack_timestamp=1 in the caller's network namespace and reports whether
-// the value changed. The sysctl exists only once the nf_conntrack module is loaded, so call it again after an error.
-func (t *Table) EnableTimestamps() (changed bool, err error) {
-	defer func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.enableErr = err
-	}()
-	if !t.checkTimestamps().IsZero() {
-		return false, nil
-	}
-
-	// Either path may be read-only or missing, so use the first that is writable.
-	for _, path := range []string{timestampSysctl, mountedTimestampSysctl} {
-		err = os.WriteFile(path, []byte("1\n"), 0o644)
-		if err == nil {
-			t.checkTimestamps()
-			return true, nil
-		}
-	}
-	return false, dataplane.Errorf(v1alpha1.Unavailable,
-		"enable conntrack timestamps: %v; set net.netfilter.nf_conntrack_timestamp=1 on the node", err)
-}

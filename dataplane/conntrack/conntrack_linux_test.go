@@ -207,7 +207,7 @@ func TestConntrackTimestamps(t *testing.T) {
 		t.Errorf("the new connection started at %s, want between %s and now", got, enabled)
 	}
 
-	testutil.NoError(t, os.WriteFile(timestampSysctl, []byte("0\n"), 0o644))
+	testutil.NoError(t, os.WriteFile(sysctlPath(sysctlDir, TimestampSysctl), []byte("0\n"), 0o644))
 	createDNSFlows(t, "10.0.0.3", 1)
 	if got := started("10.0.0.3"); !got.IsZero() {
 		t.Errorf("after timestamps were turned off, the connection started at %s, want an unknown time", got)

@@ -5,6 +5,7 @@ package conntrack
 import (
 	"context"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 )
@@ -37,3 +38,12 @@ func (*Table) Restore(context.Context, []dataplane.Entry) error { return datapla
 
 // EnableTimestamps returns dataplane.ErrUnsupported on this platform.
 func (*Table) EnableTimestamps() (changed bool, err error) { return false, dataplane.ErrUnsupported }
+
+// EnableCounters returns dataplane.ErrUnsupported on this platform.
+func (*Table) EnableCounters() (changed bool, err error) { return false, dataplane.ErrUnsupported }
+
+// CheckResets reports dataplane.ErrUnsupported on this platform.
+func (*Table) CheckResets() v1alpha1.Result {
+	state, message := dataplane.StateOf(dataplane.ErrUnsupported)
+	return v1alpha1.Result{State: state, Message: message}
+}

@@ -3,6 +3,7 @@ package conntrack
 import (
 	"encoding/binary"
 	"net/netip"
+	"reflect"
 	"slices"
 	"syscall"
 	"testing"
@@ -39,7 +40,6 @@ func encodeTimestamp(started time.Time) []byte {
 
 // TestParseFlow parses a connection from the client 10.0.0.8 to the Service 10.96.0.1, whose backend is 10.0.0.1.
 func TestParseFlow(t *testing.T) {
-	const ctaStatus = 3 // an attribute that the parser ignores
 	started := time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
 	original := encodeTuple(ctaTupleOrig, protocolTCP, "10.0.0.8:4000", "10.96.0.1:443")
 	reply := encodeTuple(ctaTupleReply, protocolTCP, "10.0.0.1:8443", "10.0.0.8:4000")
@@ -82,6 +82,45 @@ func TestParseFlow(t *testing.T) {
 			t.Error("expected an error for a flow without a reply tuple")
 		}
 	})
+}
+
+// TestConnection has the attributes with which Linux dumps an established connection through a Service.
+func TestConnection(t *testing.T) {
+	const ctaTCPFlagsReply = 5
+	tcp := func(original, reply byte) []byte {
+		return testutil.NestedAttr(ctaProtoInfo, testutil.NestedAttr(ctaProtoInfoTCP,
+			testutil.Attr(ctaTCPState, tcpEstablished), testutil.Attr(ctaTCPFlagsOriginal, original, 0), testutil.Attr(ctaTCPFlagsReply, reply, 0)))
+	}
+	counter := func(kind uint16, packets uint64) []byte {
+		return testutil.NestedAttr(kind, testutil.Attr(ctaCountersPackets, binary.BigEndian.AppendUint64(nil, packets)...))
+	}
+	for name, test := range map[string]struct {
+		status     uint32
+		attributes []byte
+		want       dataplane.Connection
+	}{
+		"idle":                      {0x1ae, tcp(0x23, 0x23), dataplane.Connection{}},
+		"the client waits":          {0x1ae, tcp(0x33, 0x23), dataplane.Connection{Unacknowledged: true}},
+		"the server waits":          {0x1ae, tcp(0x23, 0x33), dataplane.Connection{}},
+		"picked up, with no answer": {0x1a8, tcp(0x0a, 0x0a), dataplane.Connection{Unacknowledged: true}},
+		"in a flowtable":            {0x41ae, nil, dataplane.Connection{Bypassed: true}},
+		"was in a flowtable":        {0x1ae, tcp(0x3b, 0x2b), dataplane.Connection{Unacknowledged: true, Bypassed: true}},
+		"counted": {
+			0x1ae, slices.Concat(tcp(0x23, 0x23), counter(ctaCountersOrig, 11), counter(ctaCountersReply, 10)),
+			dataplane.Connection{Packets: &dataplane.PacketCounts{Client: 11, Server: 10}},
+		},
+	} {
+		f, err := parseFlow(slices.Concat(
+			encodeTuple(ctaTupleOrig, protocolTCP, "10.0.0.8:4000", "10.96.0.1:443"),
+			encodeTuple(ctaTupleReply, protocolTCP, "10.0.0.1:8443", "10.0.0.8:4000"),
+			testutil.Attr(ctaStatus, binary.BigEndian.AppendUint32(nil, test.status)...), test.attributes))
+		if err != nil || !f.isOpenDNAT() {
+			t.Fatalf("%s: the connection is not found; error: %v", name, err)
+		}
+		if test.want.TCP = true; !reflect.DeepEqual(*f.connection(), test.want) {
+			t.Errorf("%s: got %+v, want %+v", name, *f.connection(), test.want)
+		}
+	}
 }
 
 // FuzzParseFlow checks that no message causes a panic, and that a matched IP is normalized and matches its own filter.

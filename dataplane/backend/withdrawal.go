@@ -1,0 +1,155 @@
+package backend
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/dataplane"
+)
+
+// A backend is an IP and a TCP port. It is withdrawn from a Service if it has left one of its slices, or does not serve in it.
+// The slices show the second case themselves, so an Index has to remember only the first.
+
+// maxFormerBytes limits the former slices to about 50,000 endpoints. Beyond that, the oldest are forgotten.
+const maxFormerBytes = 8 << 20
+
+// formerSlice has the endpoints that one update took out of a slice, none of which serves.
+type formerSlice struct {
+	Slice
+	leftAt time.Time
+}
+
+// noteWithdrawalsLocked records that the endpoints of old have been replaced by current.
+func (x *Index) noteWithdrawalsLocked(old Slice, current []Endpoint, now time.Time) {
+	if old.Service == "" || len(old.Endpoints) == 0 {
+		return
+	}
+	serves := make(map[netip.Addr]bool, len(current))
+	for _, e := range current {
+		serves[e.IP] = serves[e.IP] || !e.NotServing
+	}
+	former := formerSlice{Slice: Slice{Service: old.Service, Ports: old.Ports}, leftAt: now}
+	for _, e := range old.Endpoints {
+		serving, listed := serves[e.IP]
+		if !e.NotServing && !serving {
+			x.withdrawnAt = now
+		}
+		if !listed {
+			former.Endpoints = append(former.Endpoints, Endpoint{IP: e.IP, NotServing: true})
+		}
+	}
+	if len(former.Endpoints) == 0 {
+		return
+	}
+
+	x.former = append(x.former, former)
+	x.formerSize += former.size()
+	for x.formerSize > maxFormerBytes {
+		x.formerSize -= x.former[0].size()
+		x.former[0], x.former = formerSlice{}, x.former[1:]
+	}
+}
+
+// withdrawnSince reports whether any backend has stopped serving in a slice at or after the given time.
+func (x *Index) withdrawnSince(t time.Time) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return !x.withdrawnAt.Before(t)
+}
+
+// forgetFormer forgets the endpoints that left their slices before the given time, except for those with an IP in keep.
+func (x *Index) forgetFormer(before time.Time, keep map[netip.Addr]bool) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for i := range x.former {
+		if former := &x.former[i]; former.leftAt.Before(before) {
+			x.formerSize -= former.size()
+			former.Endpoints = slices.Clone(slices.DeleteFunc(former.Endpoints, func(e Endpoint) bool { return !keep[e.IP] }))
+			x.formerSize += former.size()
+		}
+	}
+	x.former = slices.DeleteFunc(x.former, func(former formerSlice) bool { return len(former.Endpoints) == 0 })
+}
+
+// listing is what one slice says, or last said, about an IP.
+type listing struct {
+	service     string // see Slice.Service
+	ports       []Port // sorted
+	serving     bool
+	replaceable bool // an endpoint with the IP's address family serves in any slice of the Service
+}
+
+// withdrawn returns all listings of the IPs that are withdrawn from a Service on any port. It takes no time or memory for each
+// port, because a slice can have thousands.
+func (x *Index) withdrawn() map[netip.Addr][]listing {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	type serviceFamily struct {
+		service string
+		isIPv4  bool
+	}
+	all := make([]Slice, 0, len(x.slices)+len(x.former))
+	for _, slice := range x.slices {
+		all = append(all, slice)
+	}
+	for _, former := range x.former {
+		all = append(all, former.Slice)
+	}
+
+	ips, isServed := dataplane.NewIPFilter(), map[serviceFamily]bool{}
+	for _, slice := range all {
+		if slice.Service == "" {
+			continue
+		}
+		for i := range slice.Endpoints {
+			if slice.Endpoints[i].NotServing {
+				ips.Add(slice.Endpoints[i].IP)
+			}
+		}
+		// A slice has only one address family.
+		if i := slices.IndexFunc(slice.Endpoints, func(e Endpoint) bool { return !e.NotServing }); i >= 0 {
+			isServed[serviceFamily{slice.Service, slice.Endpoints[i].IP.Is4()}] = true
+		}
+	}
+
+	listings := map[netip.Addr][]listing{}
+	for _, slice := range all {
+		for i := range slice.Endpoints {
+			if e := &slice.Endpoints[i]; ips.Has(e.IP) {
+				listings[e.IP] = append(listings[e.IP], listing{
+					service: slice.Service, ports: slice.Ports, serving: !e.NotServing,
+					replaceable: isServed[serviceFamily{slice.Service, e.IP.Is4()}],
+				})
+			}
+		}
+	}
+	return listings
+}
+
+// decideBackend returns Remove if the backend's connections are to be reset once it stops answering them, and Keep with the
+// reason IPInUse if it is not withdrawn. listings are those of the backend's IP.
+func decideBackend(port uint16, listings []listing) verdict.Decision {
+	var withdrawnFrom, stranded string
+	for _, l := range listings {
+		_, hasPort := slices.BinarySearchFunc(l.ports, Port{Protocol: protocolTCP, Number: port}, Port.compare)
+		switch {
+		case !hasPort:
+		case l.serving:
+			return verdict.Keep.Because(verdict.IPInUse, "the backend serves in an EndpointSlice")
+		case l.replaceable:
+			withdrawnFrom = max(withdrawnFrom, l.service) // so that the message is stable
+		default:
+			stranded = max(stranded, l.service)
+		}
+	}
+	switch {
+	case stranded != "":
+		// A connection does not tell through which of the backend's Services it went, so each of them needs another backend.
+		return verdict.Keep.Because(verdict.NoOtherBackend, "the backend does not serve, but neither does any other of Service "+stranded)
+	case withdrawnFrom == "":
+		return verdict.Keep.Because(verdict.IPInUse, "no Service has withdrawn this port")
+	}
+	return verdict.Remove.Because(verdict.BackendUnresponsive, "the backend does not serve in Service "+withdrawnFrom)
+}
