@@ -375,7 +375,9 @@ func TestKernelBackendsReportLimits(t *testing.T) {
 			}
 			f := newKernelFixture(t)
 			f.options = f.kernelConfig(test.enforce, nodeTable)
+			f.createPod("a", 1)
 			f.start()
+			f.waitForJournal(1)
 			f.waitFor("the results", func() bool {
 				backends, local := f.agent.recorder.Status(backend.TargetName), f.agent.recorder.Status(conntrack.TargetName)
 				return backends != nil && backends.State == test.state && strings.Contains(backends.Message, test.message) &&

@@ -141,7 +141,8 @@ func TestConntrack(t *testing.T) {
 	var texts []string
 	for _, e := range got {
 		texts = append(texts, e.Text)
-		wantConnection := dataplane.Connection{TCP: strings.HasPrefix(e.Text, "tcp")}
+		isTCP := strings.HasPrefix(e.Text, "tcp")
+		wantConnection := dataplane.Connection{TCP: isTCP, Unacknowledged: isTCP} // no entry has seen a reply
 		if e.Connection == nil || *e.Connection != wantConnection {
 			t.Errorf("%s: got connection %+v, want the flow's protocol and no start time", e.Text, e.Connection)
 		}
