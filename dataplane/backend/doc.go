@@ -1,8 +1,12 @@
 // Package backend removes this node's connections to dead Service backends.
 //
 // The conntrack entry of a Service connection is on the client's node, and outlives the backend. A TCP client then hangs
-// until it times out, and a UDP flow reaches the next pod that gets the backend's IP. An [Index] notices when an IP leaves the
-// EndpointSlices, and a [Collector] removes its entries if the API server confirms that its pod is gone or has released the IP.
+// until it times out, and a UDP flow reaches the next pod that gets the backend's IP. An [Index] follows the EndpointSlices,
+// and a [Collector] removes entries on two kinds of evidence:
+//
+//   - The IP has left the slices, and the API server confirms that its pod is gone or has released the IP.
+//   - The backend does not serve, its Services have another, and it has stopped answering a TCP connection. This needs no pod,
+//     so it also works while the backend's node is down.
 //
 // Of the TCP connections, only established ones are removed, which resets the client when it next sends. A connection that
 // is still being opened, or is already closing, keeps its entry. UDP has no such states, so all of its flows count.

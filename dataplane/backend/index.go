@@ -105,7 +105,7 @@ type Index struct {
 
 	former      []formerSlice // oldest first
 	formerSize  int           // their estimated bytes
-	withdrawnAt time.Time     // when a backend last stopped serving in a slice
+	withdrawnAt time.Time     // when a backend was last withdrawn
 }
 
 // NewIndex returns an Index whose slices are unknown until MarkCurrent is called.
@@ -176,21 +176,9 @@ func (x *Index) setLocked(key string, slice Slice) {
 		x.size += slice.size()
 	}
 
-	// An update usually changes one endpoint, and keeps the order of the others.
-	before, after := old.Endpoints, slice.Endpoints
-	for len(before) > 0 && len(after) > 0 && before[0] == after[0] {
-		before, after = before[1:], after[1:]
-	}
-	for len(before) > 0 && len(after) > 0 && before[len(before)-1] == after[len(after)-1] {
-		before, after = before[:len(before)-1], after[:len(after)-1]
-	}
+	x.noteWithdrawalsLocked(old, slice, now)
 
-	if old.Service == slice.Service && slices.Equal(old.Ports, slice.Ports) {
-		x.noteWithdrawalsLocked(Slice{Service: old.Service, Ports: old.Ports, Endpoints: before}, after, now)
-	} else {
-		x.noteWithdrawalsLocked(old, nil, now)
-	}
-
+	before, after := trimUnchanged(old.Endpoints, slice.Endpoints)
 	type podIP struct {
 		ip  netip.Addr
 		pod podip.PodRef
@@ -213,6 +201,17 @@ func (x *Index) setLocked(key string, slice Slice) {
 		}
 		x.departLocked(e.IP, left, now)
 	}
+}
+
+// trimUnchanged drops the common start and end. An update usually changes one endpoint, and keeps the order of the others.
+func trimUnchanged(before, after []Endpoint) (removed, added []Endpoint) {
+	for len(before) > 0 && len(after) > 0 && before[0] == after[0] {
+		before, after = before[1:], after[1:]
+	}
+	for len(before) > 0 && len(after) > 0 && before[len(before)-1] == after[len(after)-1] {
+		before, after = before[:len(before)-1], after[:len(after)-1]
+	}
+	return before, after
 }
 
 func (x *Index) departLocked(ip netip.Addr, left formerBackend, now time.Time) {

@@ -21,22 +21,22 @@ type formerSlice struct {
 	leftAt time.Time
 }
 
-// noteWithdrawalsLocked records that the endpoints of old have been replaced by current.
-func (x *Index) noteWithdrawalsLocked(old Slice, current []Endpoint, now time.Time) {
-	if old.Service == "" || len(old.Endpoints) == 0 {
-		return
+// noteWithdrawalsLocked records that a slice has changed.
+func (x *Index) noteWithdrawalsLocked(old, current Slice, now time.Time) {
+	sameTarget := old.Service == current.Service && slices.Equal(old.Ports, current.Ports)
+	if sameTarget {
+		old.Endpoints, current.Endpoints = trimUnchanged(old.Endpoints, current.Endpoints)
 	}
-	serves := make(map[netip.Addr]bool, len(current))
-	for _, e := range current {
-		serves[e.IP] = serves[e.IP] || !e.NotServing
+	remains := make(map[netip.Addr]bool, len(current.Endpoints))
+	for _, e := range current.Endpoints {
+		remains[e.IP] = sameTarget
+		if e.NotServing && current.Service != "" {
+			x.withdrawnAt = now
+		}
 	}
 	former := formerSlice{Slice: Slice{Service: old.Service, Ports: old.Ports}, leftAt: now}
 	for _, e := range old.Endpoints {
-		serving, listed := serves[e.IP]
-		if !e.NotServing && !serving {
-			x.withdrawnAt = now
-		}
-		if !listed {
+		if !remains[e.IP] && old.Service != "" {
 			former.Endpoints = append(former.Endpoints, Endpoint{IP: e.IP, NotServing: true})
 		}
 	}
@@ -44,6 +44,7 @@ func (x *Index) noteWithdrawalsLocked(old Slice, current []Endpoint, now time.Ti
 		return
 	}
 
+	x.withdrawnAt = now
 	x.former = append(x.former, former)
 	x.formerSize += former.size()
 	for x.formerSize > maxFormerBytes {
@@ -52,7 +53,7 @@ func (x *Index) noteWithdrawalsLocked(old Slice, current []Endpoint, now time.Ti
 	}
 }
 
-// withdrawnSince reports whether any backend has stopped serving in a slice at or after the given time.
+// withdrawnSince reports whether any backend has been withdrawn at or after the given time.
 func (x *Index) withdrawnSince(t time.Time) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -108,7 +108,7 @@ spec:
         {{- /* Only kernel tables need the host's files. A Windows HostProcess container has those without mounts. */}}
         {{- $mountsHost := and $settings.kernel (not $isWindows) }}
         {{- $kernel := $settings.config.kernel | default dict }}
-        {{- /* When conntrack or service-backends becomes enforced, the agent enables the nf_conntrack_timestamp sysctl. */}}
+        {{- /* When conntrack or service-backends becomes enforced, the agent sets sysctls of conntrack. */}}
         {{- $needsSysctl := dig "enabled" true ($kernel.conntrack | default dict) }}
         {{- $runtime := include "unstale.runtimeHostPath" $kernel | fromJson }}
         volumeMounts:
