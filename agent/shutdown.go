@@ -133,8 +133,8 @@ func (a *Agent) shutdown(stages *shutdownStages) error {
 			return runUntilDone(ctx, func() error { return a.cluster.Leave(gossip.LeaveTimeout) })
 		})
 	}
-	// "stop sweeping" may have timed out during a kernel removal or before the set members were restored. A new pod's firewall
-	// depends on those, so this step gets all the time that the others left unused.
+	// "stop sweeping" may have timed out during a kernel removal, while it waited for starting pods, or before the set members were
+	// restored. A new pod's firewall depends on those, so this step gets all the time that the others left unused.
 	_ = a.runStep("finish kernel changes", max(stepTimeout, StopTimeout-5*stepTimeout-time.Since(start)), stages.work.stop)
 	_ = a.runStep("close HTTP", 2*stepTimeout, stages.base.stop)
 	// The log has the same records, but goes away with the pod.

@@ -30,7 +30,7 @@ func NewMetrics(registry *prometheus.Registry) *Metrics {
 		}, []string{"reason"}),
 		restored: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unstale_kernel_restored_entries_total",
-			Help: "Kernel table entries restored from tombstones.",
+			Help: "Kernel table entries that were removed, and then restored for a pod that needs them.",
 		}, []string{"target"}),
 		restoreFailures: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "unstale_kernel_restore_failures_total",

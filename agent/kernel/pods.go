@@ -229,14 +229,14 @@ func convertPod(p *corev1.Pod, annotationKeys []string) podip.Pod {
 		SandboxLost:  sandboxStatus == corev1.ConditionFalse,
 		Identity:     podIdentity(p).Bounded(),
 	}
-	_, isMirror := p.Annotations[corev1.MirrorPodAnnotationKey]
-	if p.Status.StartTime != nil && !isMirror { // a restart of the kubelet resets the time of a static pod that keeps running
+	_, pod.Mirror = p.Annotations[corev1.MirrorPodAnnotationKey]
+	if p.Status.StartTime != nil && !pod.Mirror { // a restart of the kubelet resets the time of a static pod that keeps running
 		pod.Started = p.Status.StartTime.Time
 	}
 	if seconds := p.Spec.TerminationGracePeriodSeconds; seconds != nil {
 		pod.GracePeriod = podip.GracePeriod(*seconds)
 	}
-	if isMirror {
+	if pod.Mirror {
 		pod.GracePeriod += mirrorPodGracePeriod
 	}
 	for _, podIP := range p.Status.PodIPs {

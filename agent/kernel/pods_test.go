@@ -105,7 +105,7 @@ spec: {terminationGracePeriodSeconds: 90}`,
   annotations: {kubernetes.io/config.mirror: x}
 spec: {terminationGracePeriodSeconds: 30}
 status: {startTime: "2026-01-02T03:05:05Z"}`,
-			want: podip.Pod{GracePeriod: 30*time.Second + 2*time.Minute}, // extended by mirrorPodGracePeriod
+			want: podip.Pod{Mirror: true, GracePeriod: 30*time.Second + 2*time.Minute}, // extended by mirrorPodGracePeriod
 		},
 		{
 			name: "sandbox lost",

@@ -34,7 +34,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "SandboxExists", Verdict: "Keep",
-			Meaning: "A sandbox might still use the IP, according to the container runtime, a host route, a pod's link, an HNS endpoint or the pod's conditions.",
+			Meaning: "A sandbox might still use the IP, according to the container runtime, a host route, a pod's link, an HNS endpoint or the pod's conditions. An agent also puts removed entries back for this reason, if a pod that was starting turns out to have the IP.",
 		},
 		{
 			Name: "NotMember", Verdict: "Remove",

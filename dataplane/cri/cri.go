@@ -171,6 +171,9 @@ func (c *Client) listSandboxesInUse(ctx context.Context) ([]*cri.PodSandbox, err
 // stay the same until the sandbox changes state.
 func (c *Client) fetchSandbox(ctx context.Context, item *cri.PodSandbox) (sandbox cachedSandbox, cacheable bool, err error) {
 	sandbox.Pod = podOf(item)
+	if item.CreatedAt > 0 {
+		sandbox.Created = time.Unix(0, item.CreatedAt)
+	}
 
 	response, err := c.client.PodSandboxStatus(ctx, &cri.PodSandboxStatusRequest{PodSandboxId: item.Id})
 	if status.Code(err) == codes.NotFound {

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -56,7 +57,7 @@ func (f *fakeCRI) ListPodSandbox(ctx context.Context, _ *cri.ListPodSandboxReque
 	list := &cri.ListPodSandboxResponse{}
 	for _, id := range slices.Sorted(maps.Keys(f.sandboxes)) {
 		s := f.sandboxes[id]
-		list.Items = append(list.Items, &cri.PodSandbox{Id: id, Metadata: s.Metadata, State: s.State})
+		list.Items = append(list.Items, &cri.PodSandbox{Id: id, Metadata: s.Metadata, State: s.State, CreatedAt: s.CreatedAt})
 	}
 	return list, f.err
 }
@@ -595,6 +596,16 @@ func TestNewRejectsInvalidEndpoint(t *testing.T) {
 		if c, err := New(endpoint); err == nil {
 			t.Errorf("New(%q) succeeded, want an error", endpoint)
 			testutil.NoError(t, c.Close())
+		}
+	}
+}
+
+func TestSandboxCreationTime(t *testing.T) {
+	for createdAt, want := range map[int64]time.Time{0: {}, testutil.Epoch.UnixNano(): testutil.Epoch} {
+		f, c := newFakeCRI(t)
+		f.withLock(func() { f.sandboxes["a"] = &cri.PodSandboxStatus{CreatedAt: createdAt} })
+		if got, err := c.Sandboxes(t.Context()); err != nil || len(got) != 1 || !got[0].Created.Equal(want) {
+			t.Errorf("got sandboxes %v and error %v, want one that was created at %v", got, err, want)
 		}
 	}
 }

@@ -33,6 +33,7 @@ type Pod struct {
 	Created      time.Time // creationTimestamp, with one-second precision
 	Started      time.Time // status.startTime, with one-second precision; zero if unset, and for a mirror pod
 	HostNetwork  bool      // spec.hostNetwork
+	Mirror       bool      // it stands for a static pod, whose sandbox has another UID
 	Phase        Phase
 	Terminating  bool          // deletionTimestamp is set
 	GracePeriod  time.Duration // termination grace period

@@ -3,6 +3,7 @@ package podip
 import (
 	"net/netip"
 	"slices"
+	"time"
 )
 
 // Sandbox is a pod sandbox as reported by the container runtime.
@@ -10,6 +11,8 @@ type Sandbox struct {
 	Pod   PodRef
 	IPs   []netip.Addr // empty for host-network sandboxes
 	Ready bool         // false if it has stopped, although a container may still run in it
+	// Created is by the node's clock, and zero if unknown. Runtimes differ in whether it is before or after the CNI plugins ran.
+	Created time.Time
 }
 
 // HasIP reports whether the sandbox holds ip.

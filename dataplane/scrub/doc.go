@@ -7,6 +7,7 @@
 // A sweep reads the matching entries from every [Target], makes live queries to the host, the container runtime and the API
 // server for a current owner of the IP, and passes the results to [Decide]. It logs and removes the stale entries, then repeats
 // the queries and restores any entry that is no longer confirmed stale. [Plan] makes the same decisions without removing anything.
+// On some networks, no query shows a pod that is just starting, so putback.go restores its entries once the runtime lists it.
 //
 // decide.go has the rule that all entries share. Each kind of entry has a file with its own rules and queries: connection.go,
 // peer.go, non_member.go, acl.go and set_member.go.

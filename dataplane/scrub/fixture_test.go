@@ -166,7 +166,7 @@ func (r *fakeRuntime) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 }
 
 // setSandboxes replaces all sandboxes. Each spec is a pod UID followed by the sandbox's IPs, such as "A 10.0.0.1". The word
-// "stopped" marks a sandbox that has stopped, but still has a container that has not exited.
+// "stopped" marks a sandbox that has stopped, but still has a container that has not exited. "created" dates a sandbox now.
 //
 // The sandbox of pod Z is always included, because the Scrubber trusts only a runtime that has one of the node's pods.
 func (r *fakeRuntime) setSandboxes(specs ...string) {
@@ -187,9 +187,12 @@ func parseSandboxSpec(spec string) podip.Sandbox {
 		Ready: true,
 	}
 	for _, token := range fields[1:] {
-		if token == "stopped" {
+		switch token {
+		case "stopped":
 			sandbox.Ready = false
-		} else {
+		case "created":
+			sandbox.Created = time.Now()
+		default:
 			sandbox.IPs = append(sandbox.IPs, testutil.IP(token))
 		}
 	}
@@ -410,6 +413,9 @@ func (f *fixture) shutDown() {
 	f.Helper()
 	f.cancel()
 	synctest.Wait()
+	if f.logs.FilterMessageSnippet("waiting for starting pods").Len() > 0 {
+		f.wait(sandboxMargin)
+	}
 	select {
 	case <-f.done:
 	default:

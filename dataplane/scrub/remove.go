@@ -167,11 +167,12 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
 	afterRemoval.releases = releases
 	afterRemoval.liveState = afterRemoval.fetchLiveState(ctx, queries, cachedPods)
 
-	var toRestore []*Finding
+	var stillStale, toRestore []*Finding
 	var reverted []*Finding // excludes failed removals, which keep the message that describes their failure
 	for _, f := range attempted {
 		decision, _ := afterRemoval.decideEntry(t, f.Entry)
 		if decision.Verdict == verdict.Remove {
+			stillStale = append(stillStale, f)
 			continue
 		}
 		toRestore = append(toRestore, f)
@@ -181,6 +182,7 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
 			reverted = append(reverted, f)
 		}
 	}
+	s.noteRemovals(t, stillStale, &afterRemoval.liveState)
 	if len(toRestore) == 0 {
 		return
 	}

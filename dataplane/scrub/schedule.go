@@ -41,6 +41,7 @@ type scheduleEntry struct {
 	at             time.Time
 	failureBackoff time.Duration // current delay after a failure
 	recheckBackoff time.Duration // current delay after an entry was kept
+	awaitsPutBack  bool          // the release would otherwise be done
 }
 
 func newSchedule() *schedule { return &schedule{entries: map[*podip.Release]*scheduleEntry{}} }
@@ -72,6 +73,15 @@ func (s *schedule) skipBackoff(ips []netip.Addr, now time.Time) {
 	for r, e := range s.entries {
 		if e.failureBackoff > 0 && slices.Contains(ips, r.IP) {
 			e.at = now
+		}
+	}
+}
+
+// resume makes the IPs due that only waited for entries to be put back, and no longer have to.
+func (s *schedule) resume(mayPutBack func(netip.Addr) bool, now time.Time) {
+	for r, e := range s.entries {
+		if e.awaitsPutBack && !mayPutBack(r.IP) {
+			e.at, e.awaitsPutBack = now, false
 		}
 	}
 }
@@ -132,6 +142,8 @@ type sweepResult struct {
 	removed bool // an entry was removed
 	waiting bool // an entry got a Wait verdict
 	kept    bool // an entry was kept for a reason that may be temporary
+	// mayPutBack says that a removed entry may still come back for a starting pod.
+	mayPutBack bool
 }
 
 // reschedule sets the time of a release's next sweep, based on the result of the last sweep. It returns true if the
@@ -147,6 +159,7 @@ func (s *schedule) reschedule(
 		return false
 	}
 
+	entry.awaitsPutBack = false
 	if result.failed {
 		entry.failureBackoff = min(max(2*entry.failureBackoff, retryInterval), recheckInterval)
 		entry.at = now.Add(entry.failureBackoff)
@@ -166,6 +179,8 @@ func (s *schedule) reschedule(
 		entry.at = now.Add(entry.recheckBackoff)
 	case now.Before(release.NotBefore): // running containers may still create entries
 		entry.at = release.NotBefore
+	case result.mayPutBack: // if the next sandbox ends before a status shows its IP, no other release would remove the entries again
+		entry.at, entry.awaitsPutBack = now.Add(sandboxTimeout), true
 	default:
 		return true
 	}

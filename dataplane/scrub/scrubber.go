@@ -41,7 +41,7 @@ type Options struct {
 	OnRelease func(verdict.Reason)
 	// OnReports is called after each sweep, on the goroutine that called Run.
 	OnReports func(reports []TargetReport, took time.Duration)
-	// OnRestore is called for each tombstone that is restored and for each failed restore, possibly concurrently.
+	// OnRestore is called for each entry that is restored for a pod and for each failed restore, possibly concurrently.
 	OnRestore func(Restoration)
 	Log       *zap.Logger
 	Now       func() time.Time
@@ -60,6 +60,9 @@ type Scrubber struct {
 	peersRemovedAt map[netip.Addr]time.Time
 	failures       map[string]failures // by target; used only by updateStates
 	checkBackoff   time.Duration       // used only by updateStates
+	// removals has the entries that may have to be put back, oldest first. Only the goroutine that called Run uses these two.
+	removals  []*removal
+	putBackAt time.Time // when to check on them next
 
 	mu       sync.Mutex
 	tracker  *podip.Tracker // guarded by mu
@@ -164,13 +167,15 @@ func (s *Scrubber) Releases() []podip.Release {
 }
 
 // Run sweeps released IPs as they become due, and starts the workers that restore entries and save the journal. When ctx is
-// canceled, it waits for the workers and saves the journal one last time. It must be called only once.
+// canceled, it waits for the workers and saves the journal one last time. If a starting pod might need a removed entry, it then
+// waits for that pod for up to 10 seconds. It must be called only once.
 func (s *Scrubber) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	workers.Go(func() { s.runJournalWriter(ctx) })
 	workers.Go(func() { s.restorer.Run(ctx) })
 
 	// Deferred calls run in reverse order, so the last save happens after the workers have stopped.
+	defer s.finishPutBack(ctx) // after the save, because no release is observed during this wait
 	defer s.saveJournal()
 	defer s.updateTracker(func(time.Time) { s.tracker.MarkChanged() }) // the pods hold their IPs until now
 	defer workers.Wait()
@@ -180,11 +185,20 @@ func (s *Scrubber) Run(ctx context.Context) {
 		if sweepAt, scheduled := s.nextSweepTime(); scheduled {
 			timer = time.After(sweepAt.Sub(s.Now()))
 		}
+		var putBackTimer <-chan time.Time
+		if len(s.removals) > 0 {
+			putBackTimer = time.After(s.putBackAt.Sub(s.Now()))
+		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-s.scheduleChanged:
 		case <-timer:
+		case <-putBackTimer:
+		}
+
+		if len(s.removals) > 0 && !s.putBackAt.After(s.Now()) {
+			s.putBack(ctx)
 		}
 
 		// The schedule may have changed during the wait.
@@ -369,6 +383,7 @@ func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
 	for ip := range sw.due {
 		result := results[ip]
 		result.failed = result.failed || readFailed
+		result.mayPutBack = s.mayPutBack(ip)
 
 		removableAt := sw.removableAt(ip)
 		for _, release := range sw.releases[ip] {

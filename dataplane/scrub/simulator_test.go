@@ -624,6 +624,9 @@ func maxTime(a, b time.Time) time.Time {
 // runSweep runs one sweep. It checks that the agent does not busy-loop, and has restored every entry that the model keeps.
 func (sim *simulator) runSweep() {
 	start := sim.now
+	if len(sim.agent.removals) > 0 {
+		sim.agent.putBack(context.Background())
+	}
 	sim.sweeping = true
 	sim.awaitingRecheck = false
 	sim.agent.runSweep(context.Background())

@@ -58,6 +58,7 @@ var Epoch = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 //
 //	pending, run, succeeded, failed, unknown  the phase
 //	host                                      hostNetwork
+//	mirror                                    the mirror of a static pod
 //	terminating                               deletionTimestamp is set
 //	sandboxready, sandboxlost                 PodReadyToStartContainers is True or False
 //	stopped                                   all containers have terminated
@@ -89,6 +90,8 @@ func ParsePod(uid string, tokens []string) podip.Pod {
 			p.Phase = "Unknown"
 		case "host":
 			p.HostNetwork = true
+		case "mirror":
+			p.Mirror = true
 		case "terminating":
 			p.Terminating = true
 		case "sandboxready":

@@ -214,7 +214,7 @@ var dataplaneMutants = []mutant{
 	{"a connection predates the new pod", scrub, "TestScrubConnections",
 		"dataplane/scrub/connection.go", " && connection.Started.Before(e.Claim.Started.Add(-startMargin))", ""},
 	{"the start time of a static pod is unknown", "./agent/kernel", "TestConvertPod",
-		"agent/kernel/pods.go", " && !isMirror", ""},
+		"agent/kernel/pods.go", " && !pod.Mirror", ""},
 	{"a release during a restart dates from the journal", scrub, "TestScrubConnectionsAfterRestart",
 		"dataplane/podip/tracker.go", "tracked.heldUntil[ip] = heldUntil", "_ = heldUntil"},
 	{"a truncated identity can hide a change", "./agent/kernel", "TestPodUpdateFilter",
