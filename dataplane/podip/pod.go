@@ -1,6 +1,7 @@
 package podip
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"time"
@@ -32,6 +33,7 @@ type Pod struct {
 	Identity     *Identity // nil if unknown; must be Bounded if the pod is passed to a Tracker
 	Created      time.Time // creationTimestamp, with one-second precision
 	Started      time.Time // status.startTime, with one-second precision; zero if unset, and for a mirror pod
+	FirstSeen    time.Time // when a Tracker first observed the pod; zero if none has
 	HostNetwork  bool      // spec.hostNetwork
 	Mirror       bool      // it stands for a static pod, whose sandbox has another UID
 	Phase        Phase
@@ -63,12 +65,10 @@ func (p *Pod) NeedsIP() bool {
 const pendingAnnotationTTL = 5 * time.Minute
 
 // HasAnnotatedIP is like HasIP, but checks the pod's annotations. The annotations of a Pending pod expire 5 minutes
-// after the pod started. If the pod has not started, the 5 minutes count from its creation.
+// after the pod started. Without a start time, they count from when it was first seen. Its creation would not do, because
+// that is by the API server's clock, and can be long before the pod was scheduled.
 func (p *Pod) HasAnnotatedIP(ip netip.Addr, now time.Time) bool {
-	since := p.Created
-	if p.Started.After(since) {
-		since = p.Started
-	}
+	since := cmp.Or(p.Started, p.FirstSeen, now)
 	if p.Phase == PodPending && now.Sub(since) >= pendingAnnotationTTL {
 		return false
 	}

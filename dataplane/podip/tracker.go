@@ -178,6 +178,7 @@ func (t *Tracker) Update(p Pod, now time.Time) {
 
 func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 	wasActive := tracked.UID != "" && !tracked.IsTerminal()
+	p.FirstSeen = cmp.Or(tracked.FirstSeen, now)
 	tracked.Pod = p
 	tracked.fromCheckpoint = false
 

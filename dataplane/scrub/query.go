@@ -154,6 +154,11 @@ func (s *sources) fetchNodeState(ctx context.Context, live *liveState, cachedPod
 		}
 	}
 	live.pods = slices.Concat(pods, cachedPods)
+	for i := range pods {
+		if j := slices.IndexFunc(cachedPods, func(p podip.Pod) bool { return p.UID == pods[i].UID }); j >= 0 {
+			live.pods[i].FirstSeen = cachedPods[j].FirstSeen
+		}
+	}
 	return nil
 }
 

@@ -759,19 +759,21 @@ func TestRestoreDoesNotWaitForSweep(t *testing.T) {
 }
 
 // TestPendingPodAnnotationExpires verifies that the annotation of a pending pod keeps an IP in its sets only for a
-// limited time after the pod's creation.
+// limited time after the pod was first seen.
 func TestPendingPodAnnotationExpires(t *testing.T) {
 	withSets(t, func(f *fixture) {
 		f.addWebPod()
 
-		// Pod B is created now, and lists pod A's IP in an annotation. A pod spec gives times as offsets from testutil.Epoch.
-		createdNow := fmt.Sprint("created=", time.Since(testutil.Epoch))
-		f.updatePods("B pending annotated=10.0.0.1 " + createdNow)
+		// Pod B lists pod A's IP in an annotation. By the API server's clock, it was created an hour ago.
+		pod := fmt.Sprint("B pending annotated=10.0.0.1 created=", time.Since(testutil.Epoch)-time.Hour)
+		f.updatePods(pod)
 		f.releaseWebIP()
 		f.expectFinding("sets", webIP, "Keep IPInAnnotation")
+		f.wait(time.Minute)
+		f.updatePods(pod) // does not restart the time
 
 		// The annotation has expired by the time of the next check.
-		f.wait(recheckInterval)
+		f.wait(recheckInterval - time.Minute)
 		f.expectNoSets()
 	})
 }

@@ -2,7 +2,7 @@ package main
 
 const putBackFile = "dataplane/scrub/putback.go"
 
-// putBackMutants cover the entries that are put back for a pod that was starting at their removal.
+// putBackMutants cover the entries of starting pods.
 var putBackMutants = []mutant{
 	// Which pods are starting.
 	{"put back: a namesake's sandbox is not the pod's", scrub, "TestFindStartingPods",
@@ -53,4 +53,10 @@ var putBackMutants = []mutant{
 		"dataplane/scrub/schedule.go", "case result.mayPutBack:", "case false:"},
 	{"put back: a stop waits for starting pods", scrub, "TestPutBackAtStop",
 		"dataplane/scrub/scrubber.go", "defer s.finishPutBack(ctx)", ""},
+
+	// The annotations of a starting pod.
+	{"annotations do not expire by the API server's clock", scrub, "TestPendingPodAnnotationExpires",
+		"dataplane/podip/pod.go", "p.FirstSeen, now", "p.Created"},
+	{"annotations expire despite updates", scrub, "TestPendingPodAnnotationExpires",
+		"dataplane/podip/tracker.go", "cmp.Or(tracked.FirstSeen, now)", "now"},
 }
