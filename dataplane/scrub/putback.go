@@ -75,8 +75,9 @@ func stillStarting(starting []startingPod, cachedPods map[string]*podip.Pod, san
 	var remaining []startingPod
 	for _, pod := range starting {
 		current := cachedPods[pod.UID]
-		ended := current == nil && pod.cached || current != nil && current.IsTerminal()
-		if !ended && !pod.hasSandbox(sandboxes) {
+		deleted := current == nil && pod.cached && !pod.mirror // a static pod outlives its mirror
+		finished := current != nil && current.IsTerminal()
+		if !deleted && !finished && !pod.hasSandbox(sandboxes) {
 			pod.cached = current != nil
 			remaining = append(remaining, pod)
 		}

@@ -167,6 +167,22 @@ func TestPutBackForPodThatNeverReportsIP(t *testing.T) {
 	})
 }
 
+func TestPutBackForStaticPod(t *testing.T) {
+	withRuntime(t, func(f *fixture, r *fakeRuntime) {
+		f.tables["t"].put("10.0.0.1")
+		f.updatePods("M pending mirror name=b")
+		f.endPodA()
+		f.wait(pollInterval)
+		f.deletePods("M")
+		f.wait(pollInterval)
+		f.expectNoEntries("t")
+
+		r.setSandboxes("B 10.0.0.1")
+		f.wait(pollInterval)
+		f.expectEntries("t", "10.0.0.1")
+	})
+}
+
 func TestPutBackValue(t *testing.T) {
 	for name, untilListed := range map[string]time.Duration{"written since": time.Second, "removed twice": gracePeriod} {
 		t.Run(name, func(t *testing.T) {

@@ -15,6 +15,8 @@ var putBackMutants = []mutant{
 		putBackFile, "len(s.IPs) > 0 && ", ""},
 	{"put back: a pod that the watch lacks has not ended", scrub, "TestPutBackForStartingPod",
 		putBackFile, "current == nil && pod.cached", "current == nil"},
+	{"put back: a static pod outlives its mirror", scrub, "TestPutBackForStaticPod",
+		putBackFile, " && !pod.mirror", ""},
 
 	// The decision.
 	{"put back: only for a pod that was starting", scrub, "TestDecidePutBack",
