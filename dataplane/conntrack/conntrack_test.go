@@ -86,10 +86,10 @@ func TestParseFlow(t *testing.T) {
 
 // TestConnection has the attributes with which Linux dumps an established connection through a Service.
 func TestConnection(t *testing.T) {
-	const ctaTCPFlagsReply = 5
+	const flagsOriginal, flagsReply = 4, 5 // CTA_PROTOINFO_TCP_FLAGS_*
 	tcp := func(original, reply byte) []byte {
 		return testutil.NestedAttr(ctaProtoInfo, testutil.NestedAttr(ctaProtoInfoTCP,
-			testutil.Attr(ctaTCPState, tcpEstablished), testutil.Attr(ctaTCPFlagsOriginal, original, 0), testutil.Attr(ctaTCPFlagsReply, reply, 0)))
+			testutil.Attr(ctaTCPState, tcpEstablished), testutil.Attr(flagsOriginal, original, 0), testutil.Attr(flagsReply, reply, 0)))
 	}
 	counter := func(kind uint16, packets uint64) []byte {
 		return testutil.NestedAttr(kind, testutil.Attr(ctaCountersPackets, binary.BigEndian.AppendUint64(nil, packets)...))
