@@ -27,7 +27,6 @@ import (
 const (
 	backendsSlices      = 500
 	backendsPerSlice    = 100 // the default maximum of the EndpointSlice controller
-	backendsChanges     = 50  // per second; each one replaces an endpoint
 	backendsUsedEvery   = 10  // one endpoint in 10 has connections from the agent's node
 	backendsConnections = 20  // per such endpoint, which yields 100,000
 	backendsGracePeriod = 10 * time.Second
@@ -35,17 +34,42 @@ const (
 	backendsCPUGoal     = 2 // times the baseline's
 )
 
+// A backendsScene describes what happens to the endpoints. A change replaces the oldest endpoint of a slice.
+type backendsScene struct {
+	prefix  string // of the metric names
+	changes int    // per second
+	// How many of the oldest and of the newest endpoints of each slice do not serve.
+	terminating, unready int
+}
+
+var backendsScenes = []backendsScene{
+	{prefix: "backends", changes: 50},
+	{prefix: "backends/unready", unready: 1},
+	// Each slice changes every 10 seconds, so a pod takes 10 seconds to become ready, and 30 to terminate.
+	{prefix: "backends/rollout", changes: 50, terminating: 3, unready: 1},
+}
+
 func init() {
 	benchmarks = append(benchmarks, benchmark{
 		name: "backends",
-		description: "one agent with 100,000 conntrack entries follows 50,000 endpoints, of which 50 are replaced per second; " +
-			"baseline: an informer; slow, requires root",
+		description: "one agent with 100,000 conntrack entries follows 50,000 endpoints: 50 are replaced per second, " +
+			"or 500 stay unready, or 50 are replaced per second by rollouts; baseline: an informer; slow, requires root",
 		slow: true,
 		run:  measureBackends,
 	})
 }
 
-func measureBackends(ctx context.Context, r *runner) (err error) {
+func measureBackends(ctx context.Context, r *runner) error {
+	for _, scene := range backendsScenes {
+		log.Printf("scene %s", scene.prefix)
+		if err := scene.measure(ctx, r); err != nil {
+			return fmt.Errorf("%s: %w", scene.prefix, err)
+		}
+	}
+	return nil
+}
+
+func (scene backendsScene) measure(ctx context.Context, r *runner) (err error) {
 	ns, err := framework.NewNetNS()
 	if err != nil {
 		return fmt.Errorf("%w; run this benchmark as root", err)
@@ -61,7 +85,7 @@ func measureBackends(ctx context.Context, r *runner) (err error) {
 	}
 	defer c.close(&err)
 
-	s := &services{cluster: c, ns: ns, endpoints: make([][backendsPerSlice]int, r.scaled(backendsSlices))}
+	s := &services{cluster: c, scene: scene, ns: ns, endpoints: make([][backendsPerSlice]int, r.scaled(backendsSlices))}
 	if err := errors.Join(c.createNodes(ctx, nodeName(0)), ns.Forward(c.server.Config().Host), s.create(ctx)); err != nil {
 		return err
 	}
@@ -78,7 +102,7 @@ func measureBackends(ctx context.Context, r *runner) (err error) {
 			"enforce": []string{"conntrack", "service-backends"},
 			"report":  map[string]any{"name": ""},
 			"kernel": map[string]any{
-				"gracePeriod": backendsGracePeriod.String(), "stateDir": filepath.Join(r.tempDir, "state"),
+				"gracePeriod": backendsGracePeriod.String(), "stateDir": filepath.Join(r.tempDir, scene.prefix, "state"),
 			},
 		})
 		return err
@@ -136,18 +160,20 @@ func measureBackends(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 
-	results := comparison[measurement]{runner: r, prefix: "backends", baselineName: "a client-go informer only", runs: runs, baseline: baseline}
-	r.addMetric("backends/changes", "per s", rates...)
-	r.addMetric("backends/peakMemory", "bytes", float64(agent.maxPeakRSS())).
+	results := comparison[measurement]{runner: r, prefix: scene.prefix, baselineName: "a client-go informer only", runs: runs, baseline: baseline}
+	r.addMetric(scene.prefix+"/changes", "per s", rates...)
+	r.addMetric(scene.prefix+"/peakMemory", "bytes", float64(agent.maxPeakRSS())).
 		withBaseline(results.baselineName, float64(readMemory(informer.pid(), peakRSS))).wantAtMost(busyMemoryGoal)
-	results.addMetric("cpu", "% of a core", func(m measurement) float64 { return 100 * m.cpu.Seconds() / window.Seconds() }).
-		wantRatioAtMost(backendsCPUGoal)
+	cpu := results.addMetric("cpu", "% of a core", func(m measurement) float64 { return 100 * m.cpu.Seconds() / window.Seconds() })
+	if scene.changes > 0 { // otherwise, the informer is idle
+		cpu.wantRatioAtMost(backendsCPUGoal)
+	}
 	results.addMetric("requests", "requests", totalRequests)
 	addRequestsByClass(results)
-	results.prefix = "backends/startup"
+	results.prefix = scene.prefix + "/startup"
 	results.runs, results.baseline = []measurement{{requests: startup}}, []measurement{{requests: baselineStartup}}
 	addRequestsByClass(results)
-	r.addMetric("backends/liveConnectionsRemoved", "connections", float64(missing)).requireAtMost(0)
+	r.addMetric(scene.prefix+"/liveConnectionsRemoved", "connections", float64(missing)).requireAtMost(0)
 	return nil
 }
 
@@ -155,6 +181,7 @@ func measureBackends(ctx context.Context, r *runner) (err error) {
 // determines its IP and its pod. The pods do not exist, so each backend that leaves its slice is dead.
 type services struct {
 	*cluster
+	scene     backendsScene
 	ns        *framework.NetNS
 	endpoints [][backendsPerSlice]int // the backends of each slice
 	changes   int                     // number of backends that were replaced
@@ -166,10 +193,11 @@ func backendIP(backend int) netip.Addr {
 
 func (s *services) create(ctx context.Context) error {
 	log.Printf("creating %d EndpointSlices and their connections", len(s.endpoints))
-	// The kernel adds timestamps only to new entries.
-	err := s.ns.Do(func() error { return os.WriteFile("/proc/sys/net/netfilter/nf_conntrack_timestamp", []byte("1"), 0) })
-	if err != nil {
-		return err
+	// The kernel adds timestamps and counters only to new entries.
+	for _, name := range []string{"nf_conntrack_timestamp", "nf_conntrack_acct"} {
+		if err := s.ns.Do(func() error { return os.WriteFile("/proc/sys/net/netfilter/"+name, []byte("1"), 0) }); err != nil {
+			return err
+		}
 	}
 	return parallelize(ctx, setupWorkers, len(s.endpoints), func(ctx context.Context, slice int) error {
 		for i := range backendsPerSlice {
@@ -178,12 +206,15 @@ func (s *services) create(ctx context.Context) error {
 				return err
 			}
 		}
-		return s.write(ctx, slice, s.endpoints[slice], true)
+		return s.write(ctx, slice, s.endpoints[slice], slice%backendsPerSlice, true)
 	})
 }
 
 // churn replaces backends for the given time, and returns how many it replaced per second.
 func (s *services) churn(ctx context.Context, duration time.Duration) (float64, error) {
+	if s.scene.changes == 0 {
+		return 0, sleep(ctx, duration)
+	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(min(setupWorkers, len(s.endpoints)))
 	start, count := time.Now(), 0
@@ -194,16 +225,19 @@ func (s *services) churn(ctx context.Context, duration time.Duration) (float64, 
 		// The new number has the same remainder, so the backend has as many connections as the one that it replaces.
 		s.endpoints[slice][position] += len(s.endpoints) * backendsPerSlice
 		s.changes++
-		backends := s.endpoints[slice]
-		group.Go(func() error { return errors.Join(s.write(ctx, slice, backends, false), s.connect(backends[position])) })
-		time.Sleep(time.Until(start.Add(time.Duration(count+1) * time.Second / backendsChanges)))
+		backends, oldest := s.endpoints[slice], (position+1)%backendsPerSlice
+		group.Go(func() error {
+			return errors.Join(s.write(ctx, slice, backends, oldest, false), s.connect(backends[position]))
+		})
+		time.Sleep(time.Until(start.Add(time.Duration(count+1) * time.Second / time.Duration(s.scene.changes))))
 	}
 	err := group.Wait()
 	return float64(count) / time.Since(start).Seconds(), err
 }
 
-// write creates or updates a slice, with the fields that the EndpointSlice controller sets.
-func (s *services) write(ctx context.Context, slice int, backends [backendsPerSlice]int, create bool) error {
+// write creates or updates a slice, with the fields that the EndpointSlice controller sets. oldest is the position of
+// the backend that is replaced next.
+func (s *services) write(ctx context.Context, slice int, backends [backendsPerSlice]int, oldest int, create bool) error {
 	service := fmt.Sprintf("web-%d", slice)
 	object := &discoveryv1.EndpointSlice{
 		TypeMeta: metav1.TypeMeta{APIVersion: "discovery.k8s.io/v1", Kind: "EndpointSlice"},
@@ -213,11 +247,14 @@ func (s *services) write(ctx context.Context, slice int, backends [backendsPerSl
 		AddressType: discoveryv1.AddressTypeIPv4,
 		Ports:       []discoveryv1.EndpointPort{{Name: new("http"), Port: new(int32(8080)), Protocol: new(corev1.ProtocolTCP)}},
 	}
-	for _, backend := range backends {
+	for position, backend := range backends {
+		older := (position - oldest + backendsPerSlice) % backendsPerSlice // how many backends leave before this one
+		terminating := older < s.scene.terminating
+		serving := !terminating && older < backendsPerSlice-s.scene.unready
 		id := sha256Hex(backend)
 		object.Endpoints = append(object.Endpoints, discoveryv1.Endpoint{
 			Addresses:  []string{backendIP(backend).String()},
-			Conditions: discoveryv1.EndpointConditions{Ready: new(true), Serving: new(true), Terminating: new(false)},
+			Conditions: discoveryv1.EndpointConditions{Ready: &serving, Serving: &serving, Terminating: &terminating},
 			NodeName:   new(nodeName(1 + backend%1000)),
 			Zone:       new("eu-west-1a"),
 			TargetRef: &corev1.ObjectReference{
