@@ -66,7 +66,7 @@ func TestDeadBackend(t *testing.T) {
 	// The client sends its next request when the backend leaves the Service. The grace period and TCP's backoff then
 	// start together, however long the kubelet and the controller have taken.
 	killBackend := func() (conn net.Conn, pod string, sent time.Time) {
-		conn, pod = clientNode.connect(t, "client")
+		conn, pod = clientNode.connect(t, "client", serviceAddress)
 		c.waitForEndpoint(t, ips[pod], true)
 		c.kubectl(t, "delete", "pod", pod, "--wait=false")
 		c.waitForEndpoint(t, ips[pod], false)
@@ -102,7 +102,7 @@ func TestDeadBackend(t *testing.T) {
 	if elapsed > resetLimit {
 		t.Errorf("the client was reset after %s, want at most %s", elapsed, resetLimit)
 	}
-	clientNode.connect(t, "client")
+	clientNode.connect(t, "client", serviceAddress)
 }
 
 // TestBackendRestartsWithoutIP reboots a backend's machine without a network plugin, so that its pod stays, but gets no IP. A client
@@ -125,7 +125,7 @@ func TestBackendRestartsWithoutIP(t *testing.T) {
 		return ip
 	}
 	oldIP := startBackend(backendNode, "web-1")
-	conn, _ := clientNode.connect(t, "client") // to web-1, which is the only backend so far
+	conn, _ := clientNode.connect(t, "client", serviceAddress) // to web-1, which is the only backend so far
 	startBackend(otherNode, "web-2")
 
 	if err := backendNode.containerd.DisableNetwork(); err != nil {
@@ -149,7 +149,7 @@ func TestBackendRestartsWithoutIP(t *testing.T) {
 	if got := c.kubectl(t, "get", "pod", "web-1", "--output=jsonpath={.status.phase}{.status.podIP}"); got != "Running" {
 		t.Errorf("the pod has the phase and IP %q, want Running and none, so the reset may have another cause", got)
 	}
-	if _, pod := clientNode.connect(t, "client"); pod != "web-2" {
+	if _, pod := clientNode.connect(t, "client", serviceAddress); pod != "web-2" {
 		t.Errorf("the client reached %s, want web-2", pod)
 	}
 }
@@ -234,7 +234,7 @@ func (c *cluster) waitForEndpoint(t testing.TB, ip string, wantListed bool) {
 }
 
 // serve listens in the pod's network namespace, and answers each line with the pod's name.
-func (m *machine) serve(t testing.TB, pod string) {
+func (m *machine) serve(t testing.TB, pod string) net.Listener {
 	t.Helper()
 	var listener net.Listener
 	err := m.inPod(t, pod, func() (err error) {
@@ -259,15 +259,16 @@ func (m *machine) serve(t testing.TB, pod string) {
 			}()
 		}
 	}()
+	return listener
 }
 
-// connect opens a connection from the pod to the Service, and returns it with the name of the backend that answered.
-func (m *machine) connect(t testing.TB, pod string) (conn net.Conn, answer string) {
+// connect opens a connection from the pod to a Service, and returns it with the name of the backend that answered.
+func (m *machine) connect(t testing.TB, pod, address string) (conn net.Conn, answer string) {
 	t.Helper()
 	waitFor(t, "the Service to answer", func() error {
 		// An attempt gets no answer if it precedes kube-proxy's rules.
 		return m.inPod(t, pod, func() (err error) {
-			conn, err = net.DialTimeout("tcp4", serviceAddress, time.Second)
+			conn, err = net.DialTimeout("tcp4", address, time.Second)
 			return err
 		})
 	})

@@ -28,7 +28,10 @@ import (
 // endpointValueSize is the size of a value in the BPF map "endpoints", in bytes. The values are arbitrary.
 const endpointValueSize = 4
 
-const conntrackTimestampSysctl = "/proc/sys/net/netfilter/nf_conntrack_timestamp"
+const (
+	conntrackTimestampSysctl  = "/proc/sys/net/netfilter/nf_conntrack_timestamp"
+	conntrackAccountingSysctl = "/proc/sys/net/netfilter/nf_conntrack_acct"
+)
 
 // tables holds the kernel tables that a network policy agent would maintain on a machine: the ipset "members" and the
 // BPF map "endpoints".
@@ -175,10 +178,16 @@ func (m *machine) sandboxID(t testing.TB, pod string) string {
 // to tell the connections of an old pod from those of a new pod with the same IP.
 func (m *machine) waitForConntrackTimestamps(t testing.TB) {
 	t.Helper()
-	waitFor(t, "the agent to enable conntrack timestamps", func() error {
-		content := runCommand(t, m.containerd.Command("cat", conntrackTimestampSysctl))
+	m.waitForSysctl(t, conntrackTimestampSysctl)
+}
+
+// waitForSysctl waits until the agent has set the sysctl with the given path to 1.
+func (m *machine) waitForSysctl(t testing.TB, path string) {
+	t.Helper()
+	waitFor(t, "the agent to enable "+filepath.Base(path), func() error {
+		content := runCommand(t, m.containerd.Command("cat", path))
 		if got := strings.TrimSpace(content); got != "1" {
-			return fmt.Errorf("%s is %s", conntrackTimestampSysctl, got)
+			return fmt.Errorf("%s is %s", path, got)
 		}
 		return nil
 	})
