@@ -55,7 +55,7 @@ TEST_FLAGS = -count=1 -vet=off -timeout 30m $(ARGS)
 # Tests that need more than Go have one of these build tags, and run in the target test-TAG.
 TEST_TAGS = -tags=grpcnotrace,kernel,chart,alerts,browser
 LONGEST_PACKAGES = ./test/integration/simulation ./cmd/unstale/app ./status/sweep
-KERNEL_TOOLS = root ip ipset conntrack iptables containerd
+KERNEL_TOOLS = root ip ipset conntrack iptables nft containerd
 RACE_PACKAGES = ./agent ./agent/kernel ./agent/server ./dataplane/cri ./dataplane/scrub ./gossip/... \
 	./status/liveness ./agent/noderecovery ./status/sweep ./test/integration/simulation
 comma := ,

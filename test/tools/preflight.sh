@@ -1,7 +1,7 @@
 #!/bin/sh
 # Checks the prerequisites of a build or test run before it starts:
 #
-#   preflight.sh [linux] [go] [cc] [make] [promtool] [chromium] [ipset] [conntrack] [iptables] [containerd] [ip] [jq] [root] [wine] [buildah] [registry] [bpftool] [qemu]
+#   preflight.sh [linux] [go] [cc] [make] [promtool] [chromium] [ipset] [conntrack] [iptables] [nft] [containerd] [ip] [jq] [root] [wine] [buildah] [registry] [bpftool] [qemu]
 #
 # As root on Debian or Ubuntu it installs the missing packages. Otherwise it prints a command that provides them.
 set -eu
@@ -59,6 +59,11 @@ need_conntrack() {
 # NetworkPolicy tests filter real packets with it.
 need_iptables() {
 	command -v iptables-restore >/dev/null || missing="$missing iptables"
+}
+
+# A kernel test offloads a connection to a flowtable with it.
+need_nft() {
+	command -v nft >/dev/null || missing="$missing nftables"
 }
 
 # CRI tests run pods on a real runtime.

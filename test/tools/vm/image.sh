@@ -34,7 +34,7 @@ assemble() {
 
 	# The tools come from one suite for all kernels, because the tests compare with their output.
 	use_suite bookworm
-	apt-get "${apt[@]}" install --download-only --no-install-recommends busybox kmod netbase ipset iproute2 conntrack
+	apt-get "${apt[@]}" install --download-only --no-install-recommends busybox kmod netbase ipset iproute2 conntrack nftables
 	for deb in "$work"/apt-bookworm/archives/*.deb; do
 		dpkg-deb --fsys-tarfile "$deb" | tar -x -C "$root" --exclude ./usr/share --exclude '*/gconv' --exclude '*/perl*'
 	done
