@@ -226,7 +226,7 @@ bench: build controlplane ## Run the benchmarks and write bench.json (B=NAME sel
 	@$(CONTROLPLANE) UNSTALE="$(or $(UNSTALE),$(CURDIR)/bin/unstale)" HELM="$$(test/tools/tool.sh helm)" B="$(B)" go run ./test/bench $(ARGS)
 
 bench-kernel: build controlplane ## Benchmark the kernel tables (requires root; ARGS is passed to go test)
-	@test/tools/preflight.sh go root ipset conntrack bpftool
+	@test/tools/preflight.sh go root ip ipset conntrack nft bpftool
 	@$(CONTROLPLANE) UNSTALE="$(CURDIR)/bin/unstale" go test -tags=grpcnotrace,kernel -p 1 -run '^$$' -bench . $(ARGS) \
 		./dataplane/ipset ./dataplane/conntrack ./dataplane/bpfmap ./test/integration/netpol
 

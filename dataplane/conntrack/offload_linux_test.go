@@ -133,7 +133,7 @@ func isOffloaded(t *testing.T) bool {
 }
 
 // addNeighbor links a new network namespace to the caller's, which becomes its router. They have the IPs SUBNET.2 and SUBNET.1.
-func addNeighbor(t *testing.T, link, subnet string) *framework.NetNS {
+func addNeighbor(t testing.TB, link, subnet string) *framework.NetNS {
 	t.Helper()
 	ns, err := framework.NewNetNS()
 	testutil.NoError(t, err)

@@ -27,7 +27,7 @@ func HeldIPs(ips ...netip.Addr) map[netip.Addr]time.Time {
 }
 
 // NoError fails the test immediately if err is non-nil.
-func NoError(t *testing.T, err error) {
+func NoError(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
