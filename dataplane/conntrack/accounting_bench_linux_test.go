@@ -19,12 +19,7 @@ import (
 // so each iteration sends a batch with counters and one without, and the results are medians.
 func BenchmarkAccounting(b *testing.B) {
 	const flows, packets = 16, 256 // in each batch
-	testutil.EnterNetNS(b)
-	client, backends := addNeighbor(b, "client", "10.0.1"), addNeighbor(b, "backends", "10.0.2")
-	testutil.Run(b, `add table ip node
-add chain ip node services { type nat hook prerouting priority -100; }
-add rule ip node services ip daddr 10.96.0.80 dnat to 10.0.2.2`, "nft", "-f", "-")
-	testutil.NoError(b, os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0))
+	client, backends := enterNode(b)
 	testutil.NoError(b, backends.Do(func() error {
 		sink, err := net.ListenPacket("udp4", ":80")
 		if err == nil {
