@@ -14,7 +14,13 @@ type PodRef struct {
 	UID       string `json:"uid"`       // pod UID
 }
 
-func (p PodRef) String() string { return p.Namespace + "/" + p.Name }
+// String returns "" for the zero PodRef.
+func (p PodRef) String() string {
+	if p == (PodRef{}) {
+		return ""
+	}
+	return p.Namespace + "/" + p.Name
+}
 
 // Phase is a pod's status.phase.
 type Phase string
