@@ -116,7 +116,10 @@ func (v *View) Plan(ctx context.Context) (reports []status.TargetReport, possibl
 		results[i].Message = cmp.Or(results[i].Message,
 			fmt.Sprintf("checked only the connections of released IPs, of which an agent has recorded %d", len(results[i].SweptIPs)))
 		unknown, total, err := v.findUnknownBackends(ctx, table, results[i].Findings)
-		limits := table.CheckResets()
+		var limits v1alpha1.Result
+		if result := table.CheckResets(); result.State != v1alpha1.OK { // a plan does not need the counters
+			limits = result
+		}
 		limits.AddMessage(v1alpha1.OK, fmt.Sprintf("checked the backends of forwarded connections, of which this node has %d; "+
 			"that leaves out TCP connections that are still being opened or are closing, so a client that keeps retrying can still be stuck; "+
 			"only a running agent sees whether a backend that is still listed, as on a dead node, has stopped answering", total))

@@ -92,7 +92,7 @@ type Owner struct {
 }
 
 // Target describes a configured target and its last sweeps. The results of other owners come from the SweepReport, and
-// have no findings. The counts of a kernel table cover only the released IPs that the agent is still checking.
+// have no findings. The counts of a kernel table cover only the IPs that the agent is still checking.
 type Target struct {
 	status.TargetReport
 	GracePeriod metav1.Duration `json:"gracePeriod,omitzero"` // grace period, if the target has one

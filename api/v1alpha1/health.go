@@ -25,7 +25,7 @@ type State string
 // Valid states, from least to most severe.
 const (
 	OK                    State = "OK"
-	NotInstalled          State = "NotInstalled"          // the target's resource or kernel table does not exist
+	NotInstalled          State = "NotInstalled"          // the target's resource or kernel table does not exist, or is not used
 	Partial               State = "Partial"               // agents are paused, have nothing to enforce, or fail on a few nodes
 	Pending               State = "Pending"               // the first sweep is under way, or agents are still joining
 	NoAgents              State = "NoAgents"              // no agent maintains the SweepReport

@@ -11,7 +11,7 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "NotInstalled",
-			Meaning: "The target's resource or kernel table does not exist. Agents sweep it when it appears.",
+			Meaning: "The target's resource or kernel table does not exist. Agents sweep it when it appears. `service-backends` also has this state where kube-proxy uses IPVS, in which resets do not work.",
 		},
 		{
 			Name:    "Partial",

@@ -76,7 +76,7 @@ func (c *Collector) Run(ctx context.Context) {
 
 		report := scrub.TargetReport{Target: TargetName, SweptIPs: map[netip.Addr]bool{}}
 		previous := seen.silences
-		seen = observation{} // a silence counts only if nothing has failed since it began
+		seen = observation{} // after a failure, all silences start again, and any backend may have connections
 		if err == nil {
 			current := newObservation(c.Index, previous, c.GracePeriod)
 			var entries map[netip.Addr][]dataplane.Entry

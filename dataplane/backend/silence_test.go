@@ -19,7 +19,6 @@ var (
 	spare   = backend.Endpoint{IP: ip.Next(), Pod: stranger}
 )
 
-// publish writes a slice of a Service that has the port http.
 func (f *fixture) publish(slice, service string, endpoints ...backend.Endpoint) {
 	_ = f.Set(slice, backend.Slice{Service: service, Ports: []backend.Port{https, http}, Endpoints: endpoints})
 }

@@ -29,14 +29,15 @@ func (x *Index) noteWithdrawalsLocked(old, current Slice, now time.Time) {
 	}
 	remains := make(map[netip.Addr]bool, len(current.Endpoints))
 	for _, e := range current.Endpoints {
-		remains[e.IP] = sameTarget
+		remains[e.IP] = true
 		if e.NotServing && current.Service != "" {
 			x.withdrawnAt = now
 		}
 	}
 	former := formerSlice{Slice: Slice{Service: old.Service, Ports: old.Ports}, leftAt: now}
 	for _, e := range old.Endpoints {
-		if !remains[e.IP] && old.Service != "" {
+		hasLeft := !sameTarget || !remains[e.IP]
+		if hasLeft && old.Service != "" {
 			former.Endpoints = append(former.Endpoints, Endpoint{IP: e.IP, NotServing: true})
 		}
 	}

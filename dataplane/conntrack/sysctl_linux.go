@@ -27,7 +27,7 @@ func isEnabled(sysctl string) bool {
 	return string(value) == "1\n"
 }
 
-func enable(sysctl, feature string) (changed bool, err error) {
+func enable(sysctl string) (changed bool, err error) {
 	if isEnabled(sysctl) {
 		return false, nil
 	}
@@ -37,7 +37,7 @@ func enable(sysctl, feature string) (changed bool, err error) {
 			return true, nil
 		}
 	}
-	return false, dataplane.Errorf(v1alpha1.Unavailable, "enable conntrack %s: %v; set %s=1 on the node", feature, err, sysctl)
+	return false, dataplane.Errorf(v1alpha1.Unavailable, "configure conntrack: %v; set %s=1 on the node", err, sysctl)
 }
 
 // checkTimestamps returns the time since which the kernel is known to record start times, or zero if it does not now.
@@ -55,7 +55,7 @@ func (t *Table) checkTimestamps() time.Time {
 // EnableTimestamps sets TimestampSysctl to 1 in the caller's network namespace and reports whether the value changed.
 // The sysctl exists only once the nf_conntrack module is loaded, so call it again after an error.
 func (t *Table) EnableTimestamps() (changed bool, err error) {
-	changed, err = enable(TimestampSysctl, "timestamps")
+	changed, err = enable(TimestampSysctl)
 	t.mu.Lock()
 	if changed {
 		t.timestampsSince = time.Time{} // they have been off in between
@@ -68,7 +68,7 @@ func (t *Table) EnableTimestamps() (changed bool, err error) {
 
 // EnableCounters is like EnableTimestamps for CountersSysctl. A failure shows in CheckResets, and does not fail a read.
 func (t *Table) EnableCounters() (changed bool, err error) {
-	changed, err = enable(CountersSysctl, "packet counters")
+	changed, err = enable(CountersSysctl)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.countersErr = err

@@ -14,7 +14,6 @@ type PodRef struct {
 	UID       string `json:"uid"`       // pod UID
 }
 
-// String returns "" for the zero PodRef.
 func (p PodRef) String() string {
 	if p == (PodRef{}) {
 		return ""

@@ -36,7 +36,7 @@ type removal struct {
 	reason   verdict.Reason
 	at       time.Time
 	entries  []dataplane.Entry
-	starting []startingPod // those that have had no sandbox since
+	starting []startingPod // the pods that still have no sandbox
 	failed   bool          // a failure to put the entries back was reported
 }
 
@@ -86,7 +86,7 @@ func stillStarting(starting []startingPod, cachedPods map[string]*podip.Pod, san
 }
 
 // decidePutBack returns Keep and the pod that needs the entries if they must be put back, Remove if the removal stands, and Wait if
-// that is not known yet. The host must have been read after the sandboxes were listed, and now must be from before that.
+// that is not known yet. Take now first, then list the sandboxes, and then read the host.
 func decidePutBack(r *removal, sandboxes []podip.Sandbox, host dataplane.HostState, now time.Time) (verdict.Decision, podip.PodRef) {
 	var taken bool
 	for i := range sandboxes {
@@ -97,7 +97,7 @@ func decidePutBack(r *removal, sandboxes []podip.Sandbox, host dataplane.HostSta
 		taken = taken || sandbox.Ready
 		owner := slices.IndexFunc(r.starting, func(p startingPod) bool { return p.owns(sandbox) })
 		inTime := !sandbox.Created.After(r.at.Add(sandboxMargin)) // also if the date is unknown
-		// A host that shows the IP now did not just after the removal. So the pod got it later, and the entries were not its own.
+		// The host did not show the IP right after the removal. If it does now, the pod got the IP later, so the entries were not its own.
 		if owner >= 0 && inTime && host.SandboxIPs[r.ip] == "" {
 			pod := r.starting[owner].PodRef
 			return verdict.Keep.Because(verdict.SandboxExists, "pod "+pod.String()+" was starting at the removal, and has the IP"), pod

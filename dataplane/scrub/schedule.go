@@ -179,7 +179,7 @@ func (s *schedule) reschedule(
 		entry.at = now.Add(entry.recheckBackoff)
 	case now.Before(release.NotBefore): // running containers may still create entries
 		entry.at = release.NotBefore
-	case result.mayPutBack: // if the next sandbox ends before a status shows its IP, no other release would remove the entries again
+	case result.mayPutBack: // keep the release, because a pod that ends before its status shows the IP causes none
 		entry.at, entry.awaitsPutBack = now.Add(sandboxTimeout), true
 	default:
 		return true

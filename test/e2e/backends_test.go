@@ -45,7 +45,7 @@ spec: {clusterIP: 10.96.0.80, selector: {app: web}, ports: [{port: 80, targetPor
 func TestDeadBackend(t *testing.T) {
 	c := useCluster(t)
 	clientNode, backendNode := c.machines[1], c.machines[2]
-	clientNode.waitForConntrackTimestamps(t)
+	clientNode.waitForSysctl(t, conntrackTimestampSysctl)
 	clientNode.startKubeProxy(t)
 	c.editConfig(t, "paused: false", "paused: true")
 
@@ -110,7 +110,7 @@ func TestDeadBackend(t *testing.T) {
 func TestBackendRestartsWithoutIP(t *testing.T) {
 	c := useCluster(t)
 	otherNode, clientNode, backendNode := c.machines[0], c.machines[1], c.machines[2]
-	clientNode.waitForConntrackTimestamps(t)
+	clientNode.waitForSysctl(t, conntrackTimestampSysctl)
 	clientNode.waitForMode(t, status.Enforce)
 	clientNode.startKubeProxy(t)
 

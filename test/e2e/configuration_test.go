@@ -152,7 +152,7 @@ func TestConfigReload(t *testing.T) {
 	c.syncConfigVolumes(t)
 	c.waitForKeyRemoval(t, "stale-1")
 	c.waitForKeyRemoval(t, "stale-2")
-	m.waitForConntrackTimestamps(t)
+	m.waitForSysctl(t, conntrackTimestampSysctl)
 
 	podsAfter := c.agentPods(t)
 	for node, before := range podsBefore {

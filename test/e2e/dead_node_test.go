@@ -60,7 +60,7 @@ func TestClientsOfDeadNode(t *testing.T) {
 	const recoveryLimit = 4 * time.Minute
 	c := useCluster(t)
 	liveNode, clientNode, deadNode := c.machines[0], c.machines[1], c.machines[2]
-	clientNode.waitForConntrackTimestamps(t)
+	clientNode.waitForSysctl(t, conntrackTimestampSysctl)
 	clientNode.waitForSysctl(t, conntrackAccountingSysctl)
 	clientNode.waitForMode(t, status.Enforce)
 	clientNode.startKubeProxy(t)

@@ -174,13 +174,6 @@ func (m *machine) sandboxID(t testing.TB, pod string) string {
 	return strings.TrimSpace(runCommand(t, m.containerd.Ctr("containers", "list", "--quiet", filter)))
 }
 
-// waitForConntrackTimestamps waits until the agent has enabled conntrack timestamps on the machine. The agent needs them
-// to tell the connections of an old pod from those of a new pod with the same IP.
-func (m *machine) waitForConntrackTimestamps(t testing.TB) {
-	t.Helper()
-	m.waitForSysctl(t, conntrackTimestampSysctl)
-}
-
 // waitForSysctl waits until the agent has set the sysctl with the given path to 1.
 func (m *machine) waitForSysctl(t testing.TB, path string) {
 	t.Helper()
@@ -198,7 +191,7 @@ func (m *machine) waitForSysctl(t testing.TB, path string) {
 func TestSandboxLoss(t *testing.T) {
 	c := useCluster(t)
 	m := c.machines[1]
-	m.waitForConntrackTimestamps(t)
+	m.waitForSysctl(t, conntrackTimestampSysctl)
 	kernelTables := newTables(t, m)
 	originalIP := m.runPod(t, "first")
 	kernelTables.add(t, originalIP)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/sweep"
 )
@@ -193,9 +194,12 @@ func summarize(targets []status.TargetReport, hasGuesses bool) string {
 // writeMessages writes the errors and other messages of the targets. Unless wide is set, it only counts the targets that
 // are not installed, if there are several.
 func writeMessages(out *Buffer, targets []status.TargetReport, wide bool) {
+	isMissing := func(target status.TargetReport) bool {
+		return target.State == status.NotInstalled && target.Target != backend.TargetName // its message can be about IPVS
+	}
 	notInstalled, cause := 0, "the cluster does not have their resources"
 	for _, target := range targets {
-		if target.State == status.NotInstalled {
+		if isMissing(target) {
 			notInstalled++
 			if target.Kind != status.KindEntries && target.Kind != status.KindObjects {
 				cause = "this node does not have their kernel tables"
@@ -208,7 +212,7 @@ func writeMessages(out *Buffer, targets []status.TargetReport, wide bool) {
 	for _, target := range targets {
 		message := target.Message
 		hasNothingToSay := target.State == status.OK && message == ""
-		isOnlyCounted := target.State == status.NotInstalled && onlyCount
+		isOnlyCounted := isMissing(target) && onlyCount
 		if hasNothingToSay || isOnlyCounted {
 			continue
 		}
