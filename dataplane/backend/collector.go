@@ -58,7 +58,7 @@ type Collector struct {
 // Run sweeps until ctx is canceled.
 func (c *Collector) Run(ctx context.Context) {
 	c.Index.startCollecting()
-	var reportedAt, dumpedAt time.Time
+	var reportedAt time.Time
 	var backoff time.Duration
 	var seen observation
 	reportedErr := errNotListed // a start is not worth a report
@@ -67,8 +67,7 @@ func (c *Collector) Run(ctx context.Context) {
 		start := time.Now()
 		due, err := c.Index.due(c.GracePeriod)
 		upToDate := errors.Is(err, reportedErr) && (err != nil || start.Sub(reportedAt) < cmp.Or(backoff, recheckInterval))
-		isWatching := err == nil && (len(seen.connected) > 0 || c.Index.withdrawnSince(seen.readAt))
-		observationIsDue := isWatching && start.Sub(dumpedAt) >= answerTimeout
+		observationIsDue := err == nil && seen.isOutdated(c.Index, start)
 		if len(due) == 0 && !observationIsDue && upToDate {
 			continue
 		}
@@ -76,14 +75,14 @@ func (c *Collector) Run(ctx context.Context) {
 
 		report := scrub.TargetReport{Target: TargetName, SweptIPs: map[netip.Addr]bool{}}
 		previous := seen.silences
-		seen = observation{} // after a failure, all silences start again, and any backend may have connections
+		seen = observation{endedAt: start} // after a failure, all silences start again, and any backend may have connections
 		if err == nil {
 			current := newObservation(c.Index, previous, c.GracePeriod)
 			var entries map[netip.Addr][]dataplane.Entry
 			var truncated bool
 			entries, truncated, err = c.read(ctx, due, &current)
-			dumpedAt = time.Now()
-			pause = pauseAfter(dumpedAt.Sub(start))
+			current.endedAt = time.Now()
+			pause = pauseAfter(current.endedAt.Sub(start))
 			if err == nil {
 				seen = current
 				c.Index.forgetFormer(seen.readAt, seen.connected)

@@ -10,8 +10,7 @@ import (
 )
 
 const (
-	// answerTimeout is how long a backend has to answer a client that has sent again. It is also the time between two reads of
-	// the table while this node has connections to a withdrawn backend.
+	// answerTimeout is how long a backend has to answer a client that has sent again. It is also the time between two observations.
 	answerTimeout = 10 * time.Second
 	// maxSilences bounds the memory for unanswered connections. Further ones are observed once these have gone.
 	maxSilences = 5 * maxEntries
@@ -65,10 +64,10 @@ func decideSilence(c *dataplane.Connection, s silence, backend verdict.Decision,
 
 // observation is what one read of the table shows about the TCP connections to withdrawn backends.
 type observation struct {
-	readAt      time.Time
-	gracePeriod time.Duration
-	listings    map[netip.Addr][]listing
-	previous    map[string]silence // of the read before
+	readAt, endedAt time.Time // when the read began and ended
+	gracePeriod     time.Duration
+	listings        map[netip.Addr][]listing
+	previous        map[string]silence // of the read before
 
 	backends  map[netip.AddrPort]verdict.Decision
 	connected map[netip.Addr]bool // the IPs of the withdrawn backends that have connections
@@ -83,6 +82,19 @@ func newObservation(index *Index, previous map[string]silence, gracePeriod time.
 		backends: map[netip.AddrPort]verdict.Decision{}, connected: map[netip.Addr]bool{},
 		silences: map[string]silence{}, explained: map[netip.AddrPort]bool{},
 	}
+}
+
+// isOutdated reports whether it is time for the next observation.
+func (o *observation) isOutdated(index *Index, now time.Time) bool {
+	age := now.Sub(o.endedAt)
+	switch {
+	case age < answerTimeout:
+		return false
+	case len(o.silences) > 0, index.withdrawnSince(o.readAt):
+		return true
+	}
+	// A backend can stay unready for days. While no client waits, spend at most 0.5% of the time on it, but look every minute.
+	return len(o.connected) > 0 && age >= min(200*o.endedAt.Sub(o.readAt), time.Minute)
 }
 
 // add observes an established TCP connection to the given port, and reports whether it is to be removed.

@@ -239,6 +239,19 @@ func TestWatchEndsWithConnections(t *testing.T) {
 	})
 }
 
+// TestLargeTableIsReadRarely has a backend that stays unready, and whose client waits only much later.
+func TestLargeTableIsReadRarely(t *testing.T) {
+	runService(t, true, func(f *fixture) {
+		f.dumpTime = 400 * time.Millisecond
+		f.publish("a", "web", unready, spare)
+		if f.expectFlows(time.Hour, 1); f.dumps > 61 {
+			f.t.Errorf("got %d dumps in an hour, want one every minute", f.dumps)
+		}
+		f.hang()
+		f.expectFlows(time.Minute+35*time.Second, 0)
+	})
+}
+
 // TestFormerSlicesAreBounded lets far more endpoints leave than an Index remembers. Only the oldest may be forgotten.
 func TestFormerSlicesAreBounded(t *testing.T) {
 	runService(t, true, func(f *fixture) {

@@ -18,7 +18,8 @@ var silenceMutants = []mutant{
 		withdrawalFile, "isServed[serviceFamily{slice.Service, e.IP.Is4()}],", "isServed[serviceFamily{slice.Service, true}] || isServed[serviceFamily{slice.Service, false}],"},
 	{"unresponsive: former slices are bounded", backends, "TestFormerSlicesAreBounded", withdrawalFile, "for x.formerSize > maxFormerBytes {", "for false {"},
 	{"unresponsive: only TCP", backends, "TestHangingConnection", "dataplane/backend/collector.go", "protocol == protocolTCP && ", ""},
-	{"unresponsive: a failure restarts the silence", backends, "TestFailureRestartsSilence", "dataplane/backend/collector.go", "seen = observation{}", "seen.connected, seen.readAt = nil, time.Time{}"},
+	{"unresponsive: a failure restarts the silence", backends, "TestFailureRestartsSilence", "dataplane/backend/collector.go",
+		"seen = observation{endedAt: start}", "seen = observation{endedAt: start, silences: previous}"},
 
 	{"unresponsive: the client has unacknowledged data", backends, "TestDecideSilence", silenceFile, "case !c.Unacknowledged && !c.Bypassed:", "case false:"},
 	{"unresponsive: the client has sent again", backends, "TestDecideSilence", silenceFile, "case s.resentBy.IsZero():", "case false:"},
