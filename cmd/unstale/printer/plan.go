@@ -13,7 +13,6 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
-	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/sweep"
 )
@@ -191,19 +190,16 @@ func summarize(targets []status.TargetReport, hasGuesses bool) string {
 	return strings.TrimSpace(text)
 }
 
-// writeMessages writes the errors and other messages of the targets. Unless wide is set, it only counts the targets that
-// are not installed, if there are several.
+// writeMessages writes the errors and other messages of the targets. Unless wide is set, it only counts the targets whose
+// resources are not installed, if there are several.
 func writeMessages(out *Buffer, targets []status.TargetReport, wide bool) {
 	isMissing := func(target status.TargetReport) bool {
-		return target.State == status.NotInstalled && target.Target != backend.TargetName // its message can be about IPVS
+		return target.State == status.NotInstalled && (target.Kind == status.KindEntries || target.Kind == status.KindObjects)
 	}
-	notInstalled, cause := 0, "the cluster does not have their resources"
+	notInstalled := 0
 	for _, target := range targets {
 		if isMissing(target) {
 			notInstalled++
-			if target.Kind != status.KindEntries && target.Kind != status.KindObjects {
-				cause = "this node does not have their kernel tables"
-			}
 		}
 	}
 	onlyCount := notInstalled > 1 && !wide
@@ -227,7 +223,7 @@ func writeMessages(out *Buffer, targets []status.TargetReport, wide bool) {
 		out.fill(target.Target+": ", message, out.Width)
 	}
 	if onlyCount {
-		out.fill("", fmt.Sprintf("%d of %d targets do not apply, because %s.", notInstalled, len(targets), cause), out.Width)
+		out.fill("", fmt.Sprintf("%d of %d targets do not apply, because the cluster does not have their resources.", notInstalled, len(targets)), out.Width)
 	}
 }
 
