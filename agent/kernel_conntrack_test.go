@@ -351,20 +351,21 @@ func TestKernelTimestampsComeLate(t *testing.T) {
 
 // TestKernelBackendsReportLimits verifies that service-backends says what keeps it from resetting clients, and that conntrack works on.
 func TestKernelBackendsReportLimits(t *testing.T) {
+	addIPVSLink := func() error { return netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "kube-ipvs0"}}) }
+	lockSysctl := func() error {
+		const sysctl = "/proc/sys/net/netfilter/nf_conntrack_acct"
+		return errors.Join(unix.Mount(sysctl, sysctl, "", unix.MS_BIND, ""), unix.Mount("", sysctl, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY, ""))
+	}
 	for name, test := range map[string]struct {
-		enforce string
-		prepare func() error
-		state   v1alpha1.State
-		message string
+		enforce        string
+		prepare        func() error
+		state, overall v1alpha1.State
+		message        string
 	}{
-		"Report mode": {"conntrack", func() error { return nil }, v1alpha1.OK, "until net.netfilter.nf_conntrack_acct is 1"},
-		"IPVS": {"service-backends", func() error {
-			return netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "kube-ipvs0"}})
-		}, v1alpha1.NotInstalled, "IPVS mode"},
-		"no counters": {"service-backends", func() error {
-			const sysctl = "/proc/sys/net/netfilter/nf_conntrack_acct"
-			return errors.Join(unix.Mount(sysctl, sysctl, "", unix.MS_BIND, ""), unix.Mount("", sysctl, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY, ""))
-		}, v1alpha1.Unavailable, "set net.netfilter.nf_conntrack_acct=1 on the node"},
+		"Report mode":     {"conntrack", func() error { return nil }, v1alpha1.OK, v1alpha1.OK, "until net.netfilter.nf_conntrack_acct is 1"},
+		"IPVS":            {"service-backends", addIPVSLink, v1alpha1.NotInstalled, v1alpha1.Partial, "IPVS mode"},
+		"IPVS, not named": {`"*"`, addIPVSLink, v1alpha1.NotInstalled, v1alpha1.OK, "IPVS mode"},
+		"no counters":     {"service-backends", lockSysctl, v1alpha1.Unavailable, v1alpha1.Unavailable, "set net.netfilter.nf_conntrack_acct=1 on the node"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if !inNetworkNamespace(t) {
@@ -376,12 +377,17 @@ func TestKernelBackendsReportLimits(t *testing.T) {
 			f := newKernelFixture(t)
 			f.options = f.kernelConfig(test.enforce, nodeTable)
 			f.createPod("a", 1)
+			f.createReport()
 			f.start()
 			f.waitForJournal(1)
 			f.waitFor("the results", func() bool {
 				backends, local := f.agent.recorder.Status(backend.TargetName), f.agent.recorder.Status(conntrack.TargetName)
 				return backends != nil && backends.State == test.state && strings.Contains(backends.Message, test.message) &&
 					local != nil && local.State == v1alpha1.OK
+			})
+			f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool {
+				state, message := s.State(time.Now())
+				return state == test.overall && strings.Contains(message, "IPVS") == (state == v1alpha1.Partial)
 			})
 		})
 	}

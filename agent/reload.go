@@ -127,6 +127,7 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	if err != nil {
 		return nil, err
 	}
+	cleaner.TakeOver(previous.kernel)
 	// Forget the results of the previous kernel targets, which the new configuration may not have.
 	for _, name := range previous.Kernel.TargetNames(runtime.GOOS) {
 		a.recorder.SetStatus(name, nil)

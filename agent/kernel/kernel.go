@@ -79,6 +79,15 @@ func New(options Options) (*Cleaner, error) {
 	return c, err
 }
 
+// TakeOver lets c continue with the Service backends that an earlier Cleaner has seen leave, so that a change from Report to
+// Enforce mode removes what was reported. previous may be nil. Otherwise, its Run must have returned, and that of c not begun.
+func (c *Cleaner) TakeOver(previous *Cleaner) {
+	if previous != nil && previous.Config != nil && c.Config != nil && c.Config.Conntrack.Enabled {
+		c.pods.slices.index = previous.pods.slices.index
+		c.pods.slices.index.Restart()
+	}
+}
+
 // Run scrubs the tables until ctx is canceled, then saves the journal. A startup error is reported as the result of
 // each table, and retried with exponential backoff. Run returns immediately if Config is nil.
 func (c *Cleaner) Run(ctx context.Context) {

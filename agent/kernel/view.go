@@ -32,6 +32,7 @@ type View struct {
 	gracePeriod  time.Duration
 	journal      podip.Checkpoint
 	pods         scrub.Snapshot
+	slices       *backend.Index       // empty until pods needs it
 	reservations []scrub.TargetReport // of host-local, if configured
 }
 
@@ -51,6 +52,7 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 	v := &View{
 		targets:     cfg.Kernel.Targets(cfg.Modes(), runtime.GOOS),
 		gracePeriod: cfg.Kernel.GracePeriod.Duration,
+		slices:      pods.slices.index,
 		pods: scrub.Snapshot{
 			Policies:  pods.ListPoliciesForPod,
 			CIDRs:     func(context.Context) ([]netip.Prefix, error) { return podCIDRs() },
@@ -115,15 +117,8 @@ func (v *View) Plan(ctx context.Context) (reports []status.TargetReport, possibl
 		}
 		results[i].Message = cmp.Or(results[i].Message,
 			fmt.Sprintf("checked only the connections of released IPs, of which an agent has recorded %d", len(results[i].SweptIPs)))
-		unknown, total, err := v.findUnknownBackends(ctx, table, results[i].Findings)
-		var limits v1alpha1.Result
-		if result := table.CheckResets(); result.State != v1alpha1.OK { // a plan does not need the counters
-			limits = result
-		}
-		limits.AddMessage(v1alpha1.OK, fmt.Sprintf("checked the backends of forwarded connections, of which this node has %d; "+
-			"that leaves out TCP connections that are still being opened or are closing, so a client that keeps retrying can still be stuck; "+
-			"only a running agent sees whether a backend that is still listed, as on a dead node, has stopped answering", total))
-		backends := scrub.TargetReport{Target: backend.TargetName, State: limits.State, Message: limits.Message}
+		result, unknown, err := v.checkBackends(ctx, table, results[i].Findings)
+		backends := scrub.TargetReport{Target: backend.TargetName, State: result.State, Message: result.Message}
 		if err != nil {
 			backends.State, backends.Message = dataplane.StateOf(err)
 		}
@@ -135,14 +130,14 @@ func (v *View) Plan(ctx context.Context) (reports []status.TargetReport, possibl
 	return reports, possiblyStale
 }
 
-// findUnknownBackends also returns the number of all forwarded connections. It skips an IP that the findings show to be stale,
-// because that needs no guess.
-func (v *View) findUnknownBackends(
+// checkBackends says what it has checked, and returns the connections whose backend nothing accounts for. It skips an IP that the
+// findings show to be stale, because that needs no guess.
+func (v *View) checkBackends(
 	ctx context.Context, table *conntrack.Table, findings []scrub.Finding,
-) (unknown []verdict.Forwarding, total int, err error) {
+) (result v1alpha1.Result, unknown []verdict.Forwarding, err error) {
 	forwardings, total, err := table.CountDNAT(ctx)
 	if err != nil {
-		return nil, 0, err
+		return result, nil, err
 	}
 	ips := map[netip.Addr]bool{}
 	for _, f := range forwardings {
@@ -154,7 +149,20 @@ func (v *View) findUnknownBackends(
 		}
 	}
 	unused, err := v.pods.FindUnused(ctx, ips, dataplane.ReadHost, time.Now())
-	return slices.DeleteFunc(forwardings, func(f verdict.Forwarding) bool { return !unused[f.Backend.Addr()] }), total, err
+	if err != nil {
+		return result, nil, err
+	}
+
+	if limits := table.CheckResets(); limits.State != v1alpha1.OK { // a plan does not need the counters
+		result = limits
+	}
+	if withdrawn := v.slices.FindWithdrawn(forwardings); len(withdrawn) > 0 { // FindUnused has listed the slices
+		result.AddMessage(v1alpha1.OK, fmt.Sprintf("this node has connections to backends that are not ready, such as %s; "+
+			"only a running agent can tell whether they hang, so look at its status page", withdrawn[0].Backend))
+	}
+	result.AddMessage(v1alpha1.OK, fmt.Sprintf("checked the backends of forwarded connections, of which this node has %d; "+
+		"that leaves out TCP connections that are still being opened or are closing, so a client that keeps retrying can still be stuck", total))
+	return result, slices.DeleteFunc(forwardings, func(f verdict.Forwarding) bool { return !unused[f.Backend.Addr()] }), nil
 }
 
 // runtimeSnapshot holds the result of listing sandboxes once.

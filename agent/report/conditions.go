@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/internal/phrase"
 )
 
@@ -111,6 +112,9 @@ func overallState(
 	}
 	if names := findUninstalled(s, in); len(names) > 0 {
 		causes.AddMessage(v1alpha1.Partial, "an agent found nothing to work on for these names in enforce, so check them: "+phrase.List(names, maxListedNames))
+		if slices.Contains(names, backend.TargetName) {
+			causes.AddMessage(v1alpha1.Partial, "take "+backend.TargetName+" out of enforce if kube-proxy uses IPVS, because resets do not work there")
+		}
 	}
 
 	// Agents that are still starting only delay the first Ready. After that, they are part of churn.

@@ -82,7 +82,7 @@ var kernelHelp = HelpSection{
 		{
 			Name: "TrafficUnknown", Verdict: "Keep",
 			Meaning: "The connection's backend does not serve, but the agent cannot see whether it still answers. The kernel does not count the connection's packets, or conntrack has missed some of them, as it does in a flowtable.",
-			Advice:  "Enforcing `service-backends` sets the sysctl `net.netfilter.nf_conntrack_acct=1`, which covers the connections that begin afterward. To preview removals, set it yourself. If the backend's node is dead, `unstale why NODE` tells how to delete its pods, which usually ends these connections. If one still hangs, restart its client.",
+			Advice:  "If the backend's node is dead, `unstale why NODE` tells how to delete its pods, which usually ends these connections. If one still hangs, restart its client. The kernel counts the packets of connections that begin after `net.netfilter.nf_conntrack_acct=1` is set. Enforcing `service-backends` sets that sysctl, and for a preview you can set it yourself.",
 		},
 		{
 			Name: "BackendUnresponsive", Verdict: "Remove",

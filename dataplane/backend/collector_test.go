@@ -353,6 +353,15 @@ func TestInterruptedWatch(t *testing.T) {
 			f.expectFlows(time.Second, 0)
 		})
 	})
+	t.Run("a restart needs a new list", func(t *testing.T) {
+		run(t, true, func(f *fixture) {
+			f.kill()
+			f.Restart()
+			f.expectFlows(time.Hour, 1)
+			f.MarkCurrent()
+			f.expectFlows(gracePeriod+time.Second, 0)
+		})
+	})
 	// During the gap, another pod may have had the IP and left its Service again.
 	t.Run("keeps connections from the gap", func(t *testing.T) {
 		run(t, true, func(f *fixture) {

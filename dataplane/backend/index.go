@@ -136,6 +136,17 @@ func (x *Index) Interrupt(err error) {
 	x.err = err
 }
 
+// Restart prepares an Index for another watch and another Collector, once the earlier ones have stopped. It keeps the
+// departures, because a new list would not show them, and makes them due.
+func (x *Index) Restart() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.err = errNotListed
+	for _, d := range x.departures {
+		d.retryAt = time.Time{}
+	}
+}
+
 // Set adds or replaces a slice. A Slice without endpoints deletes it. If Set returns ErrTooLarge, the Index is empty and
 // interrupted, and the caller must list again.
 func (x *Index) Set(key string, slice Slice) error {

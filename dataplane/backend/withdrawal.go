@@ -130,6 +130,14 @@ func (x *Index) withdrawn() map[netip.Addr][]listing {
 	return listings
 }
 
+// FindWithdrawn returns those of the TCP forwardings whose backend has left its Service or does not serve in it.
+func (x *Index) FindWithdrawn(forwardings []verdict.Forwarding) []verdict.Forwarding {
+	listings := x.withdrawn()
+	return slices.DeleteFunc(slices.Clone(forwardings), func(f verdict.Forwarding) bool {
+		return f.Protocol != "tcp" || decideBackend(f.Backend.Port(), listings[f.Backend.Addr()]).Reason == verdict.IPInUse
+	})
+}
+
 // decideBackend returns Remove if the backend's connections are to be reset once it stops answering them, and Keep with the
 // reason IPInUse if it is not withdrawn. listings are those of the backend's IP.
 func decideBackend(port uint16, listings []listing) verdict.Decision {
@@ -149,7 +157,7 @@ func decideBackend(port uint16, listings []listing) verdict.Decision {
 	switch {
 	case stranded != "":
 		// A connection does not tell through which of the backend's Services it went, so each of them needs another backend.
-		return verdict.Keep.Because(verdict.NoOtherBackend, "the backend does not serve, but neither does any other of Service "+stranded)
+		return verdict.Keep.Because(verdict.NoOtherBackend, "the backend does not serve, but Service "+stranded+" has no other, so a reset would not help")
 	case withdrawnFrom == "":
 		return verdict.Keep.Because(verdict.IPInUse, "no Service has withdrawn this port")
 	}

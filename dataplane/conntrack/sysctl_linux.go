@@ -89,8 +89,8 @@ func (t *Table) CheckResets() v1alpha1.Result {
 	}
 	// IPVS keeps a table of its own. NotInstalled raises an alert only if enforce names this target.
 	if _, err := netlink.LinkByName("kube-ipvs0"); err == nil {
-		result.AddMessage(v1alpha1.NotInstalled, "resets do not work in kube-proxy's IPVS mode; "+
-			"if kube-proxy uses another mode, the link kube-ipvs0 is a leftover that you can delete")
+		result.AddMessage(v1alpha1.NotInstalled, "this node has the link kube-ipvs0, and clients are not reset in kube-proxy's IPVS mode; "+
+			"in another mode, resets work, and this message ends within five minutes after you delete the link")
 	}
 	return result
 }

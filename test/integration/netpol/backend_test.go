@@ -17,6 +17,7 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -131,6 +132,17 @@ func testServiceBackends(t *testing.T, m mode, family string) {
 	conns[deadTCP].SetDeadline(time.Now().Add(500 * time.Millisecond))
 	if _, err := conns[deadTCP].Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("TCP to the dead backend: got %v, want it to hang", err)
+	}
+
+	a.reloadConfig(enforce, "")
+	conns[deadTCP].SetDeadline(time.Now().Add(framework.Timeout))
+	if _, err := conns[deadTCP].Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("TCP to the dead backend after the change to Enforce mode: got %v, want a reset", err)
+	}
+	for _, p := range []*pod{unready, terminating, relabeled, withoutService} {
+		if err := roundTrip(conns[p]); err != nil {
+			t.Errorf("after the change to Enforce mode, the connection to the live backend %s broke: %v", p.name, err)
+		}
 	}
 }
 

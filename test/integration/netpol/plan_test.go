@@ -188,7 +188,8 @@ func TestPlanFindsDeadBackends(t *testing.T) {
 			client, dead := n.runPod("client", allocateIP()), n.runPod("dead", allocateIP())
 			service, listed, host, local := allocateIP(), allocateIP(), allocateIP(), allocateIP()
 			n.api.Apply(t, n.namespace, fmt.Sprintf(`{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: %s,
-  metadata: {name: listed}, endpoints: [{addresses: ["%s"], conditions: {ready: false}}]}`, family, listed))
+  metadata: {name: listed, labels: {kubernetes.io/service-name: web}}, ports: [{port: 80}],
+  endpoints: [{addresses: ["%s"], conditions: {ready: false}}]}`, family, listed))
 			n.runCommand(nil, "ip", "address", "add", host.String(), "dev", "lo")
 			n.createPod("host-port", local).setStatus("Running", withIP)
 			for _, backend := range []netip.Addr{listed, host, local} {
@@ -234,6 +235,9 @@ func TestPlanFindsDeadBackends(t *testing.T) {
 			framework.Equal(t, printedCommands(0), nil)
 			if plan := n.runPlan(0); !strings.Contains(plan, "still being opened") {
 				t.Errorf("the plan does not say what it has skipped:\n%s", plan)
+			}
+			if plan, unready := n.runPlan(0), netip.AddrPortFrom(listed, 80).String(); !strings.Contains(plan, unready) {
+				t.Errorf("the plan does not name the unready backend %s:\n%s", unready, plan)
 			}
 		})
 	}

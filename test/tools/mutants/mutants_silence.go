@@ -17,6 +17,7 @@ var silenceMutants = []mutant{
 	{"unresponsive: the other backend has the same family", backends, "TestHangingConnection",
 		withdrawalFile, "isServed[serviceFamily{slice.Service, e.IP.Is4()}],", "isServed[serviceFamily{slice.Service, true}] || isServed[serviceFamily{slice.Service, false}],"},
 	{"unresponsive: former slices are bounded", backends, "TestFormerSlicesAreBounded", withdrawalFile, "for x.formerSize > maxFormerBytes {", "for false {"},
+	{"a backend is kept until a reload has listed the slices", backends, "TestInterruptedWatch", "dataplane/backend/index.go", "x.err = errNotListed", ""},
 	{"unresponsive: only TCP", backends, "TestHangingConnection", "dataplane/backend/collector.go", "protocol == protocolTCP && ", ""},
 	{"unresponsive: a failure restarts the silence", backends, "TestFailureRestartsSilence", "dataplane/backend/collector.go",
 		"seen = observation{endedAt: start}", "seen = observation{endedAt: start, silences: previous}"},
