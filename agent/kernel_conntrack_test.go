@@ -351,7 +351,9 @@ func TestKernelTimestampsComeLate(t *testing.T) {
 
 // TestKernelBackendsReportLimits verifies that service-backends says what keeps it from resetting clients, and that conntrack works on.
 func TestKernelBackendsReportLimits(t *testing.T) {
-	addIPVSLink := func() error { return netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "kube-ipvs0"}}) }
+	addIPVSLink := func() error {
+		return netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "kube-ipvs0"}})
+	}
 	lockSysctl := func() error {
 		const sysctl = "/proc/sys/net/netfilter/nf_conntrack_acct"
 		return errors.Join(unix.Mount(sysctl, sysctl, "", unix.MS_BIND, ""), unix.Mount("", sysctl, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY, ""))

@@ -88,7 +88,10 @@ type Connection struct {
 }
 
 // PacketCounts are the numbers of packets that each side of a connection has sent.
-type PacketCounts struct{ Client, Server uint64 }
+type PacketCounts struct {
+	Client, Server uint64
+	ClientBytes    uint64 // the size of the client's packets, without their IP headers
+}
 
 // Presence is the result of looking up an entry.
 type Presence string

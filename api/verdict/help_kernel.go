@@ -86,7 +86,7 @@ var kernelHelp = HelpSection{
 		},
 		{
 			Name: "BackendUnresponsive", Verdict: "Remove",
-			Meaning: "The connection's backend has left its Service or is not serving, as on a dead node, and the Service has another. The TCP client has unacknowledged data and has sent again, and 10 seconds later the backend has still sent nothing.",
+			Meaning: "The connection's backend has left its Service or is not serving, as on a dead node, and the Service has another. The TCP client has unacknowledged data and has sent data again, and 10 seconds later the backend has still sent nothing.",
 		},
 		{
 			Name: "PolicyNotApplied", Verdict: "Keep",

@@ -88,7 +88,7 @@ func (c *Collector) Run(ctx context.Context) {
 				c.Index.forgetFormer(seen.readAt, seen.connected)
 				err = c.removeUnanswered(ctx, seen.findings) // before the lookups, during which a backend could answer
 				c.sweep(ctx, due, entries, truncated, &report)
-				report.Findings = mergeFindings(report.Findings, seen.findings)
+				report.Findings = mergeFindings(report.Findings, seen.findings, c.Index.Releases())
 				err = cmp.Or(c.Index.failure(), err) // also of the IPs that this sweep did not cover
 			} else {
 				c.dropOverdue(due)
@@ -124,10 +124,13 @@ func (c *Collector) removeUnanswered(ctx context.Context, findings []scrub.Findi
 	return nil
 }
 
-// mergeFindings adds the findings of an observation to those about pods. Where a pod is known to be dead, they would only repeat
-// or contradict that.
-func mergeFindings(byPod, observed []scrub.Finding) []scrub.Finding {
+// mergeFindings adds the findings of an observation to those about pods. Where this sweep or an earlier one has found a pod to be
+// dead, they would only repeat or contradict that.
+func mergeFindings(byPod, observed []scrub.Finding, earlier []podip.Release) []scrub.Finding {
 	isDead := map[netip.Addr]bool{}
+	for i := range earlier {
+		isDead[earlier[i].IP] = true
+	}
 	for i := range byPod {
 		isDead[byPod[i].IP] = isDead[byPod[i].IP] || byPod[i].Verdict == verdict.Remove
 	}

@@ -40,9 +40,9 @@ func TestDecideBackend(t *testing.T) {
 
 // TestDecideSilence takes the counters of reads that are ten seconds apart.
 func TestDecideSilence(t *testing.T) {
-	type counts = []dataplane.PacketCounts
+	type counts [][3]uint64 // the client's packets, the backend's, and the client's bytes
 	const wait, remove = "Wait GracePeriodActive", "Remove BackendUnresponsive"
-	dead := counts{{Client: 7, Server: 5}, {Client: 8, Server: 5}, {Client: 8, Server: 5}}
+	dead := counts{{7, 5, 700}, {8, 5, 800}, {8, 5, 800}}
 	hanging := dataplane.Connection{Unacknowledged: true}
 	withdrawn := verdict.Remove.Because(verdict.BackendUnresponsive, "")
 	alone := verdict.Keep.Because(verdict.NoOtherBackend, "")
@@ -53,14 +53,17 @@ func TestDecideSilence(t *testing.T) {
 		gracePeriod time.Duration
 		want        string
 	}{
-		"dead":                 {dead, hanging, withdrawn, 0, remove},
-		"may still answer":     {dead[:2], hanging, withdrawn, 0, wait},
-		"a long grace period":  {dead, hanging, withdrawn, 21 * time.Second, wait},
-		"keeps sending":        {counts{{Client: 7}, {Client: 8}, {Client: 9}}, hanging, withdrawn, 0, remove},
-		"has not sent again":   {counts{{Client: 7}, {Client: 7}, {Client: 7}, {Client: 7}}, hanging, withdrawn, 0, wait},
-		"answers at once":      {counts{{Client: 7}, {Client: 8, Server: 1}, {Client: 8, Server: 1}}, hanging, withdrawn, 0, wait},
-		"answers late":         {counts{{Client: 7}, {Client: 8}, {Client: 8, Server: 1}}, hanging, withdrawn, 0, wait},
-		"counters were zeroed": {counts{{Client: 7}, {Client: 8}, {Client: 1}}, hanging, withdrawn, 0, wait},
+		"dead":                   {dead, hanging, withdrawn, 0, remove},
+		"may still answer":       {dead[:2], hanging, withdrawn, 0, wait},
+		"a long grace period":    {dead, hanging, withdrawn, 21 * time.Second, wait},
+		"keeps sending":          {counts{{7, 0, 700}, {8, 0, 800}, {9, 0, 900}}, hanging, withdrawn, 0, remove},
+		"has not sent again":     {counts{{7, 0, 700}, {7, 0, 700}, {7, 0, 700}, {7, 0, 700}}, hanging, withdrawn, 0, wait},
+		"sent one byte again":    {counts{{7, 0, 700}, {8, 0, 733}, {8, 0, 733}}, hanging, withdrawn, 0, remove},
+		"window updates":         {counts{{7, 0, 700}, {8, 0, 732}, {9, 0, 764}, {9, 0, 764}}, hanging, withdrawn, 0, wait},
+		"one without timestamps": {counts{{7, 0, 700}, {8, 0, 720}, {8, 0, 720}}, hanging, withdrawn, 0, wait},
+		"answers at once":        {counts{{7, 0, 700}, {8, 1, 800}, {8, 1, 800}}, hanging, withdrawn, 0, wait},
+		"answers late":           {counts{{7, 0, 700}, {8, 0, 800}, {8, 1, 800}}, hanging, withdrawn, 0, wait},
+		"counters were zeroed":   {counts{{7, 0, 700}, {8, 0, 800}, {1, 0, 100}}, hanging, withdrawn, 0, wait},
 
 		"all is acknowledged": {dead, dataplane.Connection{}, withdrawn, 0, "Keep IPInUse"},
 		"no counters":         {nil, hanging, withdrawn, 0, "Keep TrafficUnknown"},
@@ -71,7 +74,8 @@ func TestDecideSilence(t *testing.T) {
 	} {
 		var s silence
 		now := time.Now()
-		for _, packets := range test.reads {
+		for _, read := range test.reads {
+			packets := dataplane.PacketCounts{Client: read[0], Server: read[1], ClientBytes: read[2]}
 			now = now.Add(10 * time.Second)
 			s, test.connection.Packets = s.extend(packets, now), &packets
 		}

@@ -23,7 +23,7 @@ const (
 type silence struct {
 	since    time.Time
 	packets  dataplane.PacketCounts // at that time
-	resentBy time.Time              // when the client was first seen to have sent again; zero until then
+	resentBy time.Time              // when the client was first seen to have sent data again; zero until then
 }
 
 // extend returns the silence of a connection with unacknowledged data, given its counters now. s is zero if there was none.
@@ -31,10 +31,17 @@ func (s silence) extend(packets dataplane.PacketCounts, now time.Time) silence {
 	switch {
 	case s.since.IsZero(), packets.Server != s.packets.Server, packets.Client < s.packets.Client:
 		return silence{since: now, packets: packets}
-	case s.resentBy.IsZero() && packets.Client > s.packets.Client:
+	case s.resentBy.IsZero() && hasData(packets.Client-s.packets.Client, packets.ClientBytes-s.packets.ClientBytes):
 		s.resentBy = now
 	}
 	return s
+}
+
+// hasData reports whether TCP segments of the given total size are more than bare headers, with or without timestamps. A bare
+// header, such as a window update, needs no answer.
+func hasData(segments, size uint64) bool {
+	const header, headerWithTimestamps = 20, 32
+	return size != segments*header && size != segments*headerWithTimestamps
 }
 
 // decideSilence decides on a connection, given the result of decideBackend. readAt is when the last read of the table began.
@@ -49,7 +56,7 @@ func decideSilence(c *dataplane.Connection, s silence, backend verdict.Decision,
 		return backend
 	case c.Bypassed:
 		return verdict.Keep.Because(verdict.TrafficUnknown, backend.Message+
-			", but conntrack may miss its answers, as it does for a connection in a flowtable")
+			", but conntrack may miss its answers, because the connection was offloaded to a flowtable or picked up in the middle")
 	case c.Packets == nil:
 		return verdict.Keep.Because(verdict.TrafficUnknown, backend.Message+
 			", but the kernel does not count the packets of a connection that began while net.netfilter.nf_conntrack_acct was 0")

@@ -35,6 +35,7 @@ func (c flow) connection() *dataplane.Connection {
 	connection := &dataplane.Connection{Started: c.started, Packets: &dataplane.PacketCounts{}}
 	if !c.hangsSince.IsZero() {
 		connection.Unacknowledged, connection.Packets.Client = true, uint64(time.Since(c.hangsSince)/(5*time.Second))
+		connection.Packets.ClientBytes = 100 * connection.Packets.Client
 	}
 	return connection
 }
@@ -83,7 +84,7 @@ func TestHangingConnection(t *testing.T) {
 		"alone in a headless Service":     {func(f *fixture) { f.publish("a", "web", unready, spare); f.publish("b", "", unready) }, 0},
 		"only in a headless Service": {func(f *fixture) {
 			f.publish("a", "", serving, spare)
-			f.wait(time.Minute)
+			f.wait(10 * time.Minute)
 			f.publish("a", "", unready, spare)
 		}, 1},
 		"another port of a dead host": {func(f *fixture) {
@@ -130,6 +131,23 @@ func TestIdleClientSendsLater(t *testing.T) {
 		f.hang()
 		f.expectFlows(30*time.Second, 0)
 	})
+}
+
+// TestHeadlessSliceFollowsLater has a backend in two Services, as a StatefulSet's pod usually is.
+func TestHeadlessSliceFollowsLater(t *testing.T) {
+	for name, endpoints := range map[string][]backend.Endpoint{"unready": {unready, spare}, "left": {spare}} {
+		t.Run(name, func(t *testing.T) {
+			runService(t, true, func(f *fixture) {
+				f.publish("b", "", serving, spare)
+				f.hang()
+				f.wait(time.Second)
+				f.publish("a", "web", endpoints...)
+				f.expectFlows(25*time.Second, 1)
+				f.publish("b", "", endpoints...)
+				f.expectFlows(31*time.Second, 0)
+			})
+		})
+	}
 }
 
 func TestUnreadyBeforeCollectorStarts(t *testing.T) {
@@ -205,6 +223,11 @@ func TestHangingConnectionInReportMode(t *testing.T) {
 		f.publish("a", "web", spare)
 		f.expectFlows(gracePeriod+time.Second, 1)
 		f.expectReasons(verdict.PodNotFound)
+		for range 600 {
+			if f.wait(time.Second); len(f.last.Findings) > 0 {
+				f.expectReasons(verdict.PodNotFound)
+			}
+		}
 	})
 }
 

@@ -21,7 +21,8 @@ type formerSlice struct {
 	leftAt time.Time
 }
 
-// noteWithdrawalsLocked records that a slice has changed.
+// noteWithdrawalsLocked records that a slice has changed. One without a Service counts too, because it can be the last in which a
+// backend serves.
 func (x *Index) noteWithdrawalsLocked(old, current Slice, now time.Time) {
 	sameTarget := old.Service == current.Service && slices.Equal(old.Ports, current.Ports)
 	if sameTarget {
@@ -30,22 +31,21 @@ func (x *Index) noteWithdrawalsLocked(old, current Slice, now time.Time) {
 	remains := make(map[netip.Addr]bool, len(current.Endpoints))
 	for _, e := range current.Endpoints {
 		remains[e.IP] = true
-		if e.NotServing && current.Service != "" {
+		if e.NotServing {
 			x.withdrawnAt = now
 		}
 	}
 	former := formerSlice{Slice: Slice{Service: old.Service, Ports: old.Ports}, leftAt: now}
 	for _, e := range old.Endpoints {
-		hasLeft := !sameTarget || !remains[e.IP]
-		if hasLeft && old.Service != "" {
+		if !sameTarget || !remains[e.IP] {
+			x.withdrawnAt = now
 			former.Endpoints = append(former.Endpoints, Endpoint{IP: e.IP, NotServing: true})
 		}
 	}
-	if len(former.Endpoints) == 0 {
+	if len(former.Endpoints) == 0 || former.Service == "" {
 		return
 	}
 
-	x.withdrawnAt = now
 	x.former = append(x.former, former)
 	x.formerSize += former.size()
 	for x.formerSize > maxFormerBytes {
@@ -54,19 +54,20 @@ func (x *Index) noteWithdrawalsLocked(old, current Slice, now time.Time) {
 	}
 }
 
-// withdrawnSince reports whether any backend has been withdrawn at or after the given time.
+// withdrawnSince reports whether any backend may have been withdrawn at or after the given time.
 func (x *Index) withdrawnSince(t time.Time) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return !x.withdrawnAt.Before(t)
 }
 
-// forgetFormer forgets the endpoints that left their slices before the given time, except for those with an IP in keep.
-func (x *Index) forgetFormer(before time.Time, keep map[netip.Addr]bool) {
+// forgetFormer forgets the endpoints that have left their slices, except for those with an IP in keep. It also keeps those
+// that left in the minute before readAt, because the slices of a backend's other Services can follow later.
+func (x *Index) forgetFormer(readAt time.Time, keep map[netip.Addr]bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for i := range x.former {
-		if former := &x.former[i]; former.leftAt.Before(before) {
+		if former := &x.former[i]; readAt.Sub(former.leftAt) > time.Minute {
 			x.formerSize -= former.size()
 			former.Endpoints = slices.Clone(slices.DeleteFunc(former.Endpoints, func(e Endpoint) bool { return !keep[e.IP] }))
 			x.formerSize += former.size()

@@ -3,6 +3,7 @@ package conntrack
 import (
 	"bytes"
 	"encoding/binary"
+	"net"
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/nfnetlink"
@@ -11,6 +12,7 @@ import (
 // From nfnetlink_conntrack.h, nf_conntrack_common.h and nf_conntrack_tcp.h in linux/netfilter.
 const (
 	ctaCountersPackets = 1 // enum ctattr_counters
+	ctaCountersBytes   = 2
 
 	ctaProtoInfoTCP = 1 // enum ctattr_protoinfo
 
@@ -37,12 +39,7 @@ func (f *flow) isOpenDNAT() bool {
 }
 
 func (f *flow) connection() *dataplane.Connection {
-	c := &dataplane.Connection{TCP: f.original.protocol == protocolTCP, Started: f.started, Bypassed: f.hasStatus(statusOffload)}
-	client, server := findAttr(f.originalCounters, ctaCountersPackets), findAttr(f.replyCounters, ctaCountersPackets)
-	if len(client) == 8 && len(server) == 8 {
-		c.Packets = &dataplane.PacketCounts{Client: binary.BigEndian.Uint64(client), Server: binary.BigEndian.Uint64(server)}
-	}
-
+	c := &dataplane.Connection{TCP: f.original.protocol == protocolTCP, Started: f.started, Packets: f.packets(), Bypassed: f.hasStatus(statusOffload)}
 	flags := f.tcpAttr(ctaTCPFlagsOriginal)
 	switch {
 	case len(flags) == 0:
@@ -55,6 +52,21 @@ func (f *flow) connection() *dataplane.Connection {
 		c.Bypassed = c.Bypassed || flags[0]&tcpFlagBeLiberal != 0
 	}
 	return c
+}
+
+func (f *flow) packets() *dataplane.PacketCounts {
+	client, server := findAttr(f.originalCounters, ctaCountersPackets), findAttr(f.replyCounters, ctaCountersPackets)
+	clientBytes := findAttr(f.originalCounters, ctaCountersBytes)
+	if len(client) != 8 || len(server) != 8 || len(clientBytes) != 8 {
+		return nil
+	}
+	ipHeader := uint64(20)
+	if len(f.original.source) == net.IPv6len {
+		ipHeader = 40
+	}
+	counts := &dataplane.PacketCounts{Client: binary.BigEndian.Uint64(client), Server: binary.BigEndian.Uint64(server)}
+	counts.ClientBytes = binary.BigEndian.Uint64(clientBytes) - counts.Client*ipHeader
+	return counts
 }
 
 func (f *flow) hasStatus(bit uint32) bool {

@@ -91,8 +91,10 @@ func TestConnection(t *testing.T) {
 		return testutil.NestedAttr(ctaProtoInfo, testutil.NestedAttr(ctaProtoInfoTCP,
 			testutil.Attr(ctaTCPState, tcpEstablished), testutil.Attr(flagsOriginal, original, 0), testutil.Attr(flagsReply, reply, 0)))
 	}
-	counter := func(kind uint16, packets uint64) []byte {
-		return testutil.NestedAttr(kind, testutil.Attr(ctaCountersPackets, binary.BigEndian.AppendUint64(nil, packets)...))
+	counter := func(kind uint16, packets, size uint64) []byte {
+		return testutil.NestedAttr(kind,
+			testutil.Attr(ctaCountersPackets, binary.BigEndian.AppendUint64(nil, packets)...),
+			testutil.Attr(ctaCountersBytes, binary.BigEndian.AppendUint64(nil, size)...))
 	}
 	for name, test := range map[string]struct {
 		status     uint32
@@ -106,8 +108,8 @@ func TestConnection(t *testing.T) {
 		"in a flowtable":            {0x41ae, nil, dataplane.Connection{Bypassed: true}},
 		"was in a flowtable":        {0x1ae, tcp(0x3b, 0x2b), dataplane.Connection{Unacknowledged: true, Bypassed: true}},
 		"counted": {
-			0x1ae, slices.Concat(tcp(0x23, 0x23), counter(ctaCountersOrig, 11), counter(ctaCountersReply, 10)),
-			dataplane.Connection{Packets: &dataplane.PacketCounts{Client: 11, Server: 10}},
+			0x1ae, slices.Concat(tcp(0x23, 0x23), counter(ctaCountersOrig, 11, 588), counter(ctaCountersReply, 10, 536)),
+			dataplane.Connection{Packets: &dataplane.PacketCounts{Client: 11, Server: 10, ClientBytes: 368}},
 		},
 	} {
 		f, err := parseFlow(slices.Concat(

@@ -24,7 +24,8 @@ var silenceMutants = []mutant{
 
 	{"unresponsive: the client has unacknowledged data", backends, "TestDecideSilence", silenceFile, "case !c.Unacknowledged && !c.Bypassed:", "case false:"},
 	{"unresponsive: the client has sent again", backends, "TestDecideSilence", silenceFile, "case s.resentBy.IsZero():", "case false:"},
-	{"unresponsive: only a new packet counts", backends, "TestDecideSilence", silenceFile, " && packets.Client > s.packets.Client", ""},
+	{"unresponsive: a bare header is no data", backends, "TestDecideSilence", silenceFile, "size != segments*header && ", ""},
+	{"unresponsive: timestamps are no data", backends, "TestDecideSilence", silenceFile, " && size != segments*headerWithTimestamps", ""},
 	{"unresponsive: the backend has sent nothing", backends, "TestDecideSilence", silenceFile, " packets.Server != s.packets.Server,", ""},
 	{"unresponsive: the counters were not zeroed", backends, "TestDecideSilence", silenceFile, ", packets.Client < s.packets.Client", ""},
 	{"unresponsive: the backend had time to answer", backends, "TestDecideSilence", silenceFile, "readAt.Sub(s.resentBy) < answerTimeout, ", ""},
