@@ -364,10 +364,10 @@ func TestKernelBackendsReportLimits(t *testing.T) {
 		state, overall v1alpha1.State
 		message        string
 	}{
-		"Report mode":     {"conntrack", func() error { return nil }, v1alpha1.OK, v1alpha1.OK, "until net.netfilter.nf_conntrack_acct is 1"},
-		"IPVS":            {"service-backends", addIPVSLink, v1alpha1.NotInstalled, v1alpha1.Partial, "IPVS mode"},
-		"IPVS, not named": {`"*"`, addIPVSLink, v1alpha1.NotInstalled, v1alpha1.OK, "IPVS mode"},
-		"no counters":     {"service-backends", lockSysctl, v1alpha1.Unavailable, v1alpha1.Unavailable, "set net.netfilter.nf_conntrack_acct=1 on the node"},
+		"Report mode":    {"conntrack", func() error { return nil }, v1alpha1.OK, v1alpha1.OK, "until net.netfilter.nf_conntrack_acct is 1"},
+		"IPVS":           {"service-backends", addIPVSLink, v1alpha1.NotInstalled, v1alpha1.Partial, "IPVS mode"},
+		"IPVS not named": {`"*"`, addIPVSLink, v1alpha1.NotInstalled, v1alpha1.OK, "IPVS mode"},
+		"no counters":    {"service-backends", lockSysctl, v1alpha1.Unavailable, v1alpha1.Unavailable, "set net.netfilter.nf_conntrack_acct=1 on the node"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if !inNetworkNamespace(t) {
