@@ -74,23 +74,25 @@ func (c *Collector) Run(ctx context.Context) {
 		reportedAt, reportedErr = start, err
 
 		report := scrub.TargetReport{Target: TargetName, SweptIPs: map[netip.Addr]bool{}}
-		previous := seen.silences
-		seen = observation{endedAt: start} // after a failure, all silences start again, and any backend may have connections
-		if err == nil {
-			current := newObservation(c.Index, previous, c.GracePeriod)
+		if err != nil {
+			seen.discard()
+		} else {
+			seen = newObservation(c.Index, seen.silences, c.GracePeriod)
 			var entries map[netip.Addr][]dataplane.Entry
 			var truncated bool
-			entries, truncated, err = c.read(ctx, due, &current)
-			current.endedAt = time.Now()
-			pause = pauseAfter(current.endedAt.Sub(start))
+			entries, truncated, err = c.read(ctx, due, &seen)
+			seen.endedAt, seen.took = time.Now(), time.Since(start)
+			if len(due) > 0 { // observations pace themselves, so that they do not delay the removals for a dead pod
+				pause = pauseAfter(seen.took)
+			}
 			if err == nil {
-				seen = current
 				c.Index.forgetFormer(seen.readAt, seen.connected)
 				err = c.removeUnanswered(ctx, seen.findings) // before the lookups, during which a backend could answer
 				c.sweep(ctx, due, entries, truncated, &report)
 				report.Findings = mergeFindings(report.Findings, seen.findings, c.Index.Releases())
 				err = cmp.Or(c.Index.failure(), err) // also of the IPs that this sweep did not cover
 			} else {
+				seen.discard()
 				c.dropOverdue(due)
 			}
 		}

@@ -71,10 +71,10 @@ func decideSilence(c *dataplane.Connection, s silence, backend verdict.Decision,
 
 // observation is what one read of the table shows about the TCP connections to withdrawn backends.
 type observation struct {
-	readAt, endedAt time.Time // when the read began and ended
-	gracePeriod     time.Duration
-	listings        map[netip.Addr][]listing
-	previous        map[string]silence // of the read before
+	readAt, endedAt   time.Time // when the read began and ended
+	took, gracePeriod time.Duration
+	listings          map[netip.Addr][]listing
+	previous          map[string]silence // of the read before
 
 	backends  map[netip.AddrPort]verdict.Decision
 	connected map[netip.Addr]bool // the IPs of the withdrawn backends that have connections
@@ -91,17 +91,20 @@ func newObservation(index *Index, previous map[string]silence, gracePeriod time.
 	}
 }
 
+// discard forgets what was observed, after a failure. All silences then start again, and any backend may have connections.
+func (o *observation) discard() { *o = observation{endedAt: o.endedAt, took: o.took} }
+
 // isOutdated reports whether it is time for the next observation.
 func (o *observation) isOutdated(index *Index, now time.Time) bool {
 	age := now.Sub(o.endedAt)
 	switch {
-	case age < answerTimeout:
+	case age < max(answerTimeout, pauseAfter(o.took)):
 		return false
 	case len(o.silences) > 0, index.withdrawnSince(o.readAt):
 		return true
 	}
 	// A backend can stay unready for days. While no client waits, spend at most 0.5% of the time on it, but look every minute.
-	return len(o.connected) > 0 && age >= min(200*o.endedAt.Sub(o.readAt), time.Minute)
+	return len(o.connected) > 0 && age >= min(200*o.took, time.Minute)
 }
 
 // add observes an established TCP connection to the given port, and reports whether it is to be removed.

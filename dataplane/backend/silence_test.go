@@ -275,6 +275,15 @@ func TestLargeTableIsReadRarely(t *testing.T) {
 	})
 }
 
+func TestObservationDoesNotDelayDeadPod(t *testing.T) {
+	runService(t, true, func(f *fixture) {
+		f.dumpTime = 400 * time.Millisecond
+		delete(f.pods, "web")
+		f.publish("a", "web", spare)
+		f.expectFlows(gracePeriod+time.Second+f.dumpTime, 0)
+	})
+}
+
 // TestFormerSlicesAreBounded lets far more endpoints leave than an Index remembers. Only the oldest may be forgotten.
 func TestFormerSlicesAreBounded(t *testing.T) {
 	runService(t, true, func(f *fixture) {

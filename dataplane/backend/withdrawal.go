@@ -149,6 +149,7 @@ func decideBackend(port uint16, listings []listing) verdict.Decision {
 		case !hasPort:
 		case l.serving:
 			return verdict.Keep.Because(verdict.IPInUse, "the backend serves in an EndpointSlice")
+		case l.service == "": // no connection goes through this slice
 		case l.replaceable:
 			withdrawnFrom = max(withdrawnFrom, l.service) // so that the message is stable
 		default:

@@ -19,8 +19,8 @@ var silenceMutants = []mutant{
 	{"unresponsive: former slices are bounded", backends, "TestFormerSlicesAreBounded", withdrawalFile, "for x.formerSize > maxFormerBytes {", "for false {"},
 	{"a backend is kept until a reload has listed the slices", backends, "TestInterruptedWatch", "dataplane/backend/index.go", "x.err = errNotListed", ""},
 	{"unresponsive: only TCP", backends, "TestHangingConnection", "dataplane/backend/collector.go", "protocol == protocolTCP && ", ""},
-	{"unresponsive: a failure restarts the silence", backends, "TestFailureRestartsSilence", "dataplane/backend/collector.go",
-		"seen = observation{endedAt: start}", "seen = observation{endedAt: start, silences: previous}"},
+	{"unresponsive: a failure restarts the silence", backends, "TestFailureRestartsSilence",
+		silenceFile, "took: o.took}", "took: o.took, silences: o.silences}"},
 
 	{"unresponsive: the client has unacknowledged data", backends, "TestDecideSilence", silenceFile, "case !c.Unacknowledged && !c.Bypassed:", "case false:"},
 	{"unresponsive: the client has sent again", backends, "TestDecideSilence", silenceFile, "case s.resentBy.IsZero():", "case false:"},
