@@ -38,11 +38,12 @@ them. Run this command as root on the node. It changes nothing.
 
 It covers the connections of the IPs that an agent has seen pods release, and
 the entries of ipsets and BPF maps. With --all, it also lists the entries of
-sets and maps whose IP is in use, and what uses it. It can mistake the entry of a
-starting pod for a stale one, especially if --config has no runtimeEndpoint.
+sets and maps whose IP is in use, and what uses it. It can mistake the entry of
+a starting pod for a stale one, especially if --config has no runtimeEndpoint.
 
 It also lists forwarded connections whose backend seems to be gone. That needs
-no agent. It is a guess, so it does not change the exit code.
+no agent. It is a guess, so it does not change the exit code. Only an agent
+can tell whether an unready backend, as on a dead node, has stopped answering.
 
 Without a configuration or a preset, it checks conntrack, or HNS on Windows.
 The exit code is 1 if a table could not be checked completely.`,
