@@ -109,7 +109,9 @@ func TestKernelChecksRuntime(t *testing.T) {
 	f.stopSandbox("cleared")
 	f.waitForEntries(nodeTable.name, lastIP)
 
-	// Let the agent finish with clearedIP while the runtime is still available.
+	// Let the agent finish with clearedIP while the runtime is still available. It would wait for the pods that have no sandbox.
+	f.finishPod("lost")
+	f.finishPod("cleared")
 	hasClearedIP := func(r podip.Release) bool { return r.IP == f.podIP(clearedIP) }
 	f.waitFor("the release to complete", func() bool { return !slices.ContainsFunc(f.pendingReleases(), hasClearedIP) })
 

@@ -215,6 +215,11 @@ func (f *kernelFixture) patchStatus(name, fields string) {
 	f.server.PatchStatus(f.T, apiserver.Pods, f.namespace, name, `{"status": {`+fields+`}}`)
 }
 
+func (f *kernelFixture) finishPod(name string) {
+	f.Helper()
+	f.patchStatus(name, `"phase": "Succeeded", `+containerTerminated)
+}
+
 // deletePod deletes a pod without a grace period, so that it disappears from the API server at once.
 func (f *kernelFixture) deletePod(name string) {
 	f.Helper()
@@ -364,7 +369,7 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 
 	// Four pods release their IPs, each in a different way. No pod ever had unassignedIP, so its entry is kept.
 	f.clearPodIP("releases-ip")
-	f.patchStatus("finishes", `"phase": "Succeeded", `+containerTerminated)
+	f.finishPod("finishes")
 	f.patchStatus("deleted", containerTerminated)
 	f.deletePod("deleted")
 	f.setPodIP("changes-ip", newIP)
@@ -374,6 +379,7 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	f.waitForDecision(nodeTable.name, clearedIP, verdict.IPReleased)
 	f.waitForDecision(nodeTable.name, finishedIP, verdict.PodFinished)
 	f.waitForDecision(nodeTable.name, deletedIP, verdict.PodNotFound)
+	f.finishPod("releases-ip")
 	f.waitUntilIdle()
 	f.waitForEvent("default", f.name, "Scrubbed")
 
@@ -440,7 +446,8 @@ status: {phase: Running, podIP: %s, podIPs: [{ip: %[2]s}]}
 	f.waitForEntries(nodeTable.name, overlappingIP, sameNameIP, reassignedIP)
 }
 
-// waitUntilIdle waits until the agent has finished with every released IP.
+// waitUntilIdle waits until the agent has finished with every released IP. That takes four minutes while a pod has no sandbox,
+// because it might need the removed entries.
 func (f *kernelFixture) waitUntilIdle() {
 	f.Helper()
 	apiserver.Eventually(f.T, "all releases to complete", func() error {
@@ -609,6 +616,8 @@ func TestKernelUnconfirmed(t *testing.T) {
 		f.expectEntries(nodeTable.name, releasedIP, returnedIP)
 		f.setPodIP("flaps", returnedIP)
 	})
+	f.waitForEntries(nodeTable.name, returnedIP)
+	f.finishPod("releases-ip")
 	f.waitUntilIdle()
 	f.expectEntries(nodeTable.name, returnedIP)
 }
