@@ -70,7 +70,7 @@ func (r *run) reconcileNodes(ctx context.Context) status.TargetReport {
 	if r.enforces() {
 		r.applyActions(ctx, actions)
 	} else if !r.dryRun && len(actions) > 0 {
-		r.report.AddMessage(status.OK, "nothing was done, because node recovery is not enforced")
+		r.report.AddMessage(status.OK, "no Node is changed while the mode is Report")
 	}
 	if r.Policy.enablesRecovery() && r.report.State == status.OK { // after the actions, whose evidence it must not age
 		r.checkReadyNode(ctx)

@@ -448,7 +448,7 @@ func TestReportModeAndPlanWriteNothing(t *testing.T) {
 	report := f.advance(11 * time.Minute)
 	f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
 	f.expectDecision(report, "back", "Untaint/NodeRecovered")
-	if !strings.Contains(report.Message, "not enforced") {
+	if !strings.Contains(report.Message, "the mode is Report") {
 		t.Errorf("got message %q, want one that says why nothing was done", report.Message)
 	}
 

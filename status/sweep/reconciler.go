@@ -119,7 +119,7 @@ func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) (r
 
 	if r.target.Mode != status.Enforce {
 		if len(stale) > 0 {
-			run.report.AddMessage(status.OK, "nothing was removed, because the target is not enforced")
+			run.report.AddMessage(status.OK, "stale state stays while the mode is Report")
 		}
 		if cause := run.wouldHold(stale); cause != "" {
 			run.report.AddMessage(status.OK, cause+", so Enforce mode would wait for up to an hour, and possibly longer for an old backlog")

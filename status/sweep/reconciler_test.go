@@ -75,7 +75,7 @@ func TestOnlyEnforceWrites(t *testing.T) {
 			f.start()
 
 			result := f.sweepAcrossGracePeriod()
-			f.expectState(result, status.OK, "not enforced")
+			f.expectState(result, status.OK, "the mode is Report")
 			f.expectFindings(result, wantRemove("gone", verdict.NodeNotFound))
 			expectEqual(f, "removed", result.Report.Removed(), 0)
 			expectEqual(f, "message of an inspection", f.reconciler.Inspect(f.Context()).Message, "")
