@@ -41,6 +41,7 @@ func decode(data []byte) (*Config, field.ErrorList, error) {
 
 	// Decoding over the defaults keeps an explicit zero value, which may disable a setting or fail validation.
 	cfg := defaultConfig()
+	cfg.hash = hashOfJSON(data)
 	if doc["kernel"] != nil {
 		cfg.Kernel = defaultKernel()
 	}

@@ -76,11 +76,11 @@ func TestNodeSelectorDefault(t *testing.T) {
 		}
 	}
 
-	// The two select different Nodes, so the hash must tell them apart.
+	// The two select different Nodes, so the JSON must tell them apart.
 	emptySelector := mustParse(t, "nodeRecovery: {taint: {nodeSelector: {}}}")
 	defaultSelector := mustParse(t, "nodeRecovery: {}")
-	if emptySelector.Hash() == defaultSelector.Hash() {
-		t.Error("an empty nodeSelector has the same hash as the default")
+	if encode(t, emptySelector) == encode(t, defaultSelector) {
+		t.Error("an empty nodeSelector has the same JSON as the default")
 	}
 }
 

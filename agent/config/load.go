@@ -1,9 +1,6 @@
 package config
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -98,18 +95,4 @@ func joinErrorLines(lines []string) error {
 		out = append(out, fmt.Sprintf("and %d more", omitted))
 	}
 	return errors.New(strings.Join(out, "\n"))
-}
-
-// Hash identifies a configuration. It is a prefix of the SHA-256 of the configuration after defaults and presets are
-// applied, so it does not depend on the formatting of the file.
-type Hash [6]byte
-
-// String returns the hash as 12 hexadecimal digits.
-func (h Hash) String() string { return hex.EncodeToString(h[:]) }
-
-// Hash returns the hash of c.
-func (c *Config) Hash() Hash {
-	data, _ := json.Marshal(c) // every field can be encoded
-	sum := sha256.Sum256(data)
-	return Hash(sum[:len(Hash{})])
 }

@@ -37,6 +37,7 @@ func mustParse(t *testing.T, body string) *Config {
 	if err != nil {
 		t.Fatalf("Parse(%q) failed:\n%v", body, err)
 	}
+	cfg.hash = Hash{} // so that equivalent files give equal results
 	return cfg
 }
 
@@ -177,39 +178,21 @@ func TestJSONRoundTrip(t *testing.T) {
 			if err != nil {
 				t.Fatalf("Parse(%s) failed:\n%v", data, err)
 			}
-			if decoded.Hash() != original.Hash() {
-				t.Errorf("hash changed after a round trip through %s", data)
+			if encode(t, decoded) != string(data) {
+				t.Errorf("the configuration changed after a round trip through %s", data)
 			}
 		})
 	}
 }
 
-// TestHash verifies the format of the hash. It also verifies that the hash depends only on the effective configuration,
-// and not on how the file is written.
-func TestHash(t *testing.T) {
-	defaultHash := mustParse(t, "").Hash()
-	if text := defaultHash.String(); len(text) != 12 || strings.Trim(text, "0123456789abcdef") != "" {
-		t.Errorf("hash = %q, want 12 hexadecimal digits", text)
+// encode returns the effective configuration as JSON, for comparisons.
+func encode(t *testing.T, cfg *Config) string {
+	t.Helper()
+	data, err := json.Marshal(cfg)
+	if err != nil {
+		t.Fatal(err)
 	}
-
-	// Each map value states whether the body has the same hash as an empty configuration. gracePeriod defaults to 1m,
-	// and maxRemovals defaults to 50.
-	for body, wantEqual := range map[string]bool{
-		"# a comment":                       true,
-		"gracePeriod: 1m":                   true,
-		"gracePeriod: 60s\nmaxRemovals: 50": true,
-		"presets: []\nentries: []":          true,
-		"gracePeriod: 61s":                  false,
-		"enforce: []\npaused: false":        true,
-		"enforce: ['*']":                    false,
-		"paused: true":                      false,
-		"presets: [nfd]":                    false,
-	} {
-		equal := mustParse(t, body).Hash() == defaultHash
-		if equal != wantEqual {
-			t.Errorf("%q: hash equals the default hash = %v, want %v", body, equal, wantEqual)
-		}
-	}
+	return string(data)
 }
 
 // writeTempFile creates a temporary file with the given content and returns its path.
@@ -288,7 +271,7 @@ func FuzzParse(f *testing.F) {
 		}
 
 		second, err := Parse(data)
-		if err != nil || second.Hash() != cfg.Hash() {
+		if err != nil || encode(t, second) != encode(t, cfg) {
 			t.Errorf("second Parse() = %v, %v, want %v", second, err, cfg)
 		}
 

@@ -70,7 +70,7 @@ func TestPresetsSetOnlyTargets(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			copied.Presets = []string{preset.Name}
+			copied.Presets, copied.hash = []string{preset.Name}, Hash{}
 			copied.presetTargets[preset.Name] = copied.TargetNames()
 			for _, targets := range [][]status.Target{copied.Entries, copied.Objects} {
 				for i := range targets {

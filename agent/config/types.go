@@ -59,6 +59,7 @@ type Config struct {
 	NodeRecovery *NodeRecovery `json:"nodeRecovery,omitempty"`
 
 	presetTargets map[string][]string // the names of each enabled preset's targets, including replaced and shared ones
+	hash          Hash
 }
 
 // SweepReportReference identifies a SweepReport, which is cluster-scoped.

@@ -61,7 +61,7 @@ func TestParseRejectsDocument(t *testing.T) {
 // TestParseAcceptsDocument verifies that document markers and JSON yield the same configuration as plain YAML, and that
 // words such as "on" are accepted if they are quoted.
 func TestParseAcceptsDocument(t *testing.T) {
-	want := mustParse(t, "gracePeriod: 90s\nnodeRecovery: {taint: {nodeSelector: {'on': 'yes'}}}").Hash()
+	want := encode(t, mustParse(t, "gracePeriod: 90s\nnodeRecovery: {taint: {nodeSelector: {'on': 'yes'}}}"))
 	for name, text := range map[string]string{
 		"document markers": "# comment\n---\n" + header + `gracePeriod: 90s
 nodeRecovery: {taint: {nodeSelector: {"on": "yes"}}}
@@ -76,7 +76,7 @@ nodeRecovery: {taint: {nodeSelector: {"on": "yes"}}}
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg, err := Parse([]byte(text))
-			if err != nil || cfg.Hash() != want {
+			if err != nil || encode(t, cfg) != want {
 				t.Errorf("Parse() = %+v, %v, want a configuration with hash %s", cfg, err, want)
 			}
 		})

@@ -93,7 +93,7 @@ const (
 
 // AgentStatus describes the configuration and the kernel tables of one agent.
 type AgentStatus struct {
-	// ConfigHash is the first 12 hex digits of the SHA-256 hash of the configuration in use.
+	// ConfigHash identifies the configuration file in use, apart from its comments, its layout, gossip and http. unstale validate prints it.
 	ConfigHash string `json:"configHash"`
 	// Generation is the number of configurations that the agent has applied since it started.
 	Generation int64 `json:"generation"`
