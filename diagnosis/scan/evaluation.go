@@ -29,7 +29,7 @@ type entryID struct {
 	path, name string
 }
 
-// newEvaluation records the findings in a target's report, which must include all findings.
+// newEvaluation records the findings in a target's report, which may omit only the entries of existing Nodes.
 func newEvaluation(target status.Target, report *status.TargetReport, nodes Nodes) *evaluation {
 	e := &evaluation{target: target, complete: report.State == status.OK, entries: sets.New[entryID]()}
 	locationPaths := map[string]string{} // by Finding.Path

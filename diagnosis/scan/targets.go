@@ -16,8 +16,8 @@ import (
 	"github.com/unstale/unstale/status/sweep"
 )
 
-// evaluateTargets loads the Nodes, and returns the items of all targets. Unless Options.Node is set, it counts the live
-// items instead of returning them, except for locks.
+// evaluateTargets loads the Nodes, and returns the items of all targets. The only live ones among them are locks, and those that
+// may belong to Options.Node.
 func (s *search) evaluateTargets(ctx context.Context) (items []Item, err error) {
 	if s.nodes, err = ReadNodes(ctx, s.Tracker); err != nil {
 		return nil, err
@@ -57,12 +57,23 @@ func (s *search) evaluateTargets(ctx context.Context) (items []Item, err error) 
 
 // evaluateTarget fails only if the target is invalid. A failed read is recorded in summary, and as not checked.
 func (s *search) evaluateTarget(ctx context.Context, target status.Target, summary *Target) ([]Item, error) {
-	reconciler, err := sweep.NewReconciler(s.client, s.Tracker, target, sweep.Options{AllFindings: true})
+	isAlias, existing := s.Tracker.Matcher(s.Node), s.Tracker.Lookup(s.Node).Node
+	returnsLive := func(name string) bool {
+		return target.Lock || (s.Node != "" && (isAlias(name) || (existing != "" && s.Tracker.Lookup(name).Node == existing)))
+	}
+	// Discovery must learn which objects have been evaluated, and which names that it would not recognize as a Node's.
+	omitLive := func(name string) bool {
+		return target.Objects == nil && !returnsLive(name) && s.Tracker.Lookup(name).Node != ""
+	}
+	reconciler, err := sweep.NewReconciler(s.client, s.Tracker, target, sweep.Options{AllFindings: true, OmitLive: omitLive})
 	if err != nil {
 		return nil, err
 	}
 	report := reconciler.Inspect(ctx)
 	*summary = Target{Name: target.Name, Mode: report.Mode, State: report.State, Message: report.Message}
+	if s.Node == "" && !target.Lock {
+		summary.Live = report.Live
+	}
 	resource := report.Resource.String()
 	switch report.State {
 	case status.NotInstalled:
@@ -81,8 +92,7 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, summa
 	var items []Item
 	for _, r := range report.Resources {
 		for _, finding := range r.Findings {
-			if finding.Class == v1alpha1.Live && s.Node == "" && !target.Lock {
-				summary.Add(v1alpha1.Live, finding.Entries)
+			if finding.Class == v1alpha1.Live && !returnsLive(finding.Key) {
 				continue
 			}
 			items = append(items, Item{

@@ -16,7 +16,7 @@ import (
 
 // Plan is a set of removals for a user to review. Execute removes nothing outside of it.
 type Plan struct {
-	// Reports has one element for each target, and lists all findings.
+	// Reports has one element for each target, and lists all findings unless OmitLive is set.
 	Reports []status.TargetReport
 	// Tally counts the removals. Targets in Report mode contribute none.
 	Tally status.Tally
@@ -25,6 +25,9 @@ type Plan struct {
 	OverLimit []OverLimit
 	// SkipOverLimit leaves those out, for a plan that nobody is going to review. Set it before Add.
 	SkipOverLimit bool
+	// OmitLive makes the reports only count the live items, which saves most of their memory. Execute still lists those of a node
+	// that has returned since the plan. Set it before Add.
+	OmitLive bool
 
 	client  *kube.Client
 	tracker *liveness.Tracker
@@ -59,7 +62,7 @@ func NewPlan(client *kube.Client, tracker *liveness.Tracker) *Plan {
 // Add evaluates a target and adds its stale items to the plan. It writes nothing. Failed requests are part of the
 // target's report, so an error means that the target is invalid.
 func (p *Plan) Add(ctx context.Context, target status.Target) error {
-	r, err := NewReconciler(p.client, p.tracker, target, Options{AllFindings: true})
+	r, err := NewReconciler(p.client, p.tracker, target, Options{AllFindings: true, OmitLive: func(string) bool { return p.OmitLive }})
 	if err != nil {
 		return err
 	}

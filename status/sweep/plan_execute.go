@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/unstale/unstale/api/verdict"
@@ -62,7 +63,12 @@ func (p *Plan) Execute(ctx context.Context, opts ExecuteOptions) ([]status.Targe
 		}
 		target.MaxStale = unlimitedMaxStale // the user has approved the items
 		target.MaxRemovals = cmp.Or(opts.BatchSize, DefaultBatchSize)
-		reconciler, err := NewReconciler(p.client, p.tracker, target.Target, Options{Undo: opts.Undo, AllFindings: true})
+		planned := sets.New[string]()
+		for finding := range reports[i].Findings() {
+			planned.Insert(finding.Key)
+		}
+		omitLive := func(name string) bool { return p.OmitLive && !planned.Has(name) }
+		reconciler, err := NewReconciler(p.client, p.tracker, target.Target, Options{Undo: opts.Undo, AllFindings: true, OmitLive: omitLive})
 		if err != nil {
 			return nil, err
 		}
@@ -160,7 +166,8 @@ func (e *execution) reconcileAllKeys(ctx context.Context) status.TargetReport {
 		for _, r := range report.Resources {
 			if r.Removed > 0 {
 				r.Entries = r.Removed
-				r.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f verdict.Finding) bool { return !f.Removed })
+				// The last Clone frees the array, which has room for all findings of the resource.
+				r.Findings = slices.Clone(slices.DeleteFunc(slices.Clone(r.Findings), func(f verdict.Finding) bool { return !f.Removed }))
 				e.removed = append(e.removed, r)
 				e.resetIdleTimeout()
 			}

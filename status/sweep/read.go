@@ -72,9 +72,9 @@ func (r *run) newBudget() budget {
 // retain reports whether an item stays in memory, and charges it to the budget.
 func (r *run) retain(it *item, b *budget) bool {
 	switch {
-	case r.opts.AllFindings:
 	case it.class == v1alpha1.Live:
-		return false
+		return r.opts.AllFindings && (r.opts.OmitLive == nil || !r.opts.OmitLive(it.Node))
+	case r.opts.AllFindings:
 	case r.state.candidates[it.ID] != nil: // dropping it would discard its grace period
 	case it.class == v1alpha1.Stale && b.stale < b.maxStale:
 		b.stale++
@@ -113,7 +113,8 @@ func (r *run) readSnapshot(ctx context.Context, storage *objects.StorageCheck) (
 	syncErr := r.tracker.WaitForSync(ctx)
 
 	r.snapshot = snapshot{}
-	snap, budget := &r.snapshot, r.newBudget()
+	snap, budget, isSelected := &r.snapshot, r.newBudget(), r.nodeSelector()
+	var lookupErr error
 	info, err := r.source.Read(ctx, r.key, func(stored *status.Item) {
 		it := &item{Item: stored, observation: r.tracker.Lookup(stored.Node)}
 		it.class, it.decision = classify(&r.target, stored, it.observation, r.tracker.Now())
@@ -123,9 +124,14 @@ func (r *run) readSnapshot(ctx context.Context, storage *objects.StorageCheck) (
 		r.requeue(r.recheckAfter(it))
 		snap.entries += it.Size()
 		snap.countForMaxStale(it, &r.target)
-		if r.retain(it, &budget) {
+		if it.decision.Reason == verdict.Unconfirmed {
+			lookupErr = it.observation.Err
+		}
+		switch {
+		case !isSelected(it): // only now, so that maxStale has counted the other nodes
+		case r.retain(it, &budget):
 			snap.items = append(snap.items, it)
-		} else {
+		default:
 			snap.omitted.Add(it.class, it.Size())
 		}
 	})
@@ -142,27 +148,20 @@ func (r *run) readSnapshot(ctx context.Context, storage *objects.StorageCheck) (
 	if snap.entries > 0 {
 		r.addError(syncErr) // a cache that has not synced can make stale items look live
 	}
-	for _, it := range snap.items {
-		if it.decision.Reason == verdict.Unconfirmed {
-			r.addError(it.observation.Err)
-		}
-	}
+	r.addError(lookupErr)
 
-	snap.items = r.selectNamed(snap.items) // only now, so that maxStale has counted the other nodes
 	stale := slices.DeleteFunc(slices.Clone(snap.items), func(it *item) bool { return it.class != v1alpha1.Stale })
 	explainFinalizers(&r.target, stale)
 	return stale, nil
 }
 
-// selectNamed returns the items of the nodes that the target is limited to, or all items if it has no such limit.
-func (r *run) selectNamed(items []*item) []*item {
+// nodeSelector returns a function that reports whether an item belongs to the nodes that the target is limited to, if it is.
+func (r *run) nodeSelector() func(*item) bool {
 	if len(r.target.Nodes) == 0 {
-		return items
+		return func(*item) bool { return true }
 	}
 	isNamed := r.tracker.Matcher(r.target.Nodes...)
-	return slices.DeleteFunc(items, func(it *item) bool {
-		return !isNamed(it.Node) && !slices.ContainsFunc(r.target.Nodes, it.IsTruncationOf)
-	})
+	return func(it *item) bool { return isNamed(it.Node) || slices.ContainsFunc(r.target.Nodes, it.IsTruncationOf) }
 }
 
 // recheckAfter returns when to read a kept item again because its reason can end without an event, or zero if it cannot.

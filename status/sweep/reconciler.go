@@ -51,6 +51,8 @@ type Options struct {
 	Undo status.UndoLog
 	// AllFindings lists every item in reports and lifts the memory bounds. By default, live items are only counted.
 	AllFindings bool
+	// OmitLive, if set, selects the live items that are only counted despite AllFindings, by the name of their node.
+	OmitLive func(name string) bool
 	// Clock must be the clock of the Tracker. Defaults to the real clock.
 	Clock clock.PassiveClock
 }
