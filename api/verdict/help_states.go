@@ -20,8 +20,8 @@ var stateHelp = HelpSection{
 		},
 		{
 			Name:    "Pending",
-			Meaning: "The target's owners have not swept all of it yet, or agents are still starting.",
-			Advice:  "If this lasts, check that the agents are ready.",
+			Meaning: "The target's owners have not swept all of it yet, or agents are still starting, or have not loaded the last change of their ConfigMap.",
+			Advice:  "If this lasts for more than two minutes, check that the agents are ready, and that their kubelets are running.",
 		},
 		{
 			Name:    "NoAgents",

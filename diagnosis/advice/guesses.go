@@ -95,11 +95,11 @@ func (a *Adviser) forUnverifiedItems(node *scan.Node, name string) (steps []Advi
 	targets := sets.New[string]()
 	for _, item := range node.Items {
 		if isRemovedIfNode(&item) && !a.needsOwnSweep(&item) {
-			targets.Insert(a.Target(item.Target).Argument)
+			targets.Insert(item.Target)
 		}
 	}
 	if len(targets) > 0 {
-		steps = append(steps, Advice{Text: "Review and confirm the removal:", Commands: []string{a.Sweep(append(sets.List(targets), "--node="+name)...)}})
+		steps = append(steps, Advice{Text: "Review and confirm the removal:", Commands: a.sweepsOf(targets, name)})
 	}
 	return steps
 }

@@ -1,9 +1,14 @@
 package advice
 
 import (
+	"slices"
+
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 )
+
+// AwaitConfigStep says what to do while agents have not loaded a change.
+const AwaitConfigStep = "Wait, because a kubelet takes up to two minutes to deliver a change. If it takes longer, check that the kubelet of that node is running."
 
 // HealthStep returns what to do about the most severe problem of the agents themselves, or "" if they have none. state is
 // the report's overall state. A failing target has its advice in its own message.
@@ -24,4 +29,10 @@ func HealthStep(report *v1alpha1.SweepReportStatus, state v1alpha1.State) string
 		return "When it is safe to resume, remove `paused: true` from the configuration. With the chart, that is config.paused."
 	}
 	return ""
+}
+
+// AgentsWithOtherConfig returns the nodes whose agents run with another configuration than the one that has this hash. It leaves
+// out the agents that have rejected a change, because the report already explains those.
+func AgentsWithOtherConfig(report *v1alpha1.SweepReportStatus, hash string) []string {
+	return slices.DeleteFunc(report.RunningAgents(), func(node string) bool { return report.Nodes[node].ConfigHash == hash || !report.Nodes[node].Applied })
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
-// Removal is a sweep that needs no decision by the user. The zero value removes nothing, and is not to be suggested.
+// Removal is a sweep that needs no decision by the user.
 type Removal struct {
 	// Args holds the arguments of the sweep.
 	Args []string
@@ -25,72 +25,121 @@ type Removal struct {
 	IsPartial bool
 }
 
-// isSwept reports whether a Removal includes the item. One with --node spares the targets of locks, because the flag
-// would also release the lock of a control plane Node.
-func (a *Adviser) isSwept(item scan.Item, withNodeFlag bool) bool {
+// isSwept reports whether the Removal for a Target.ConfigFlag includes the item. One with --node spares the targets of locks,
+// because that flag would also release the lock of a control plane Node.
+func (a *Adviser) isSwept(item scan.Item, configFlag string, withNodeFlag bool) bool {
 	if item.IsLock && withNodeFlag {
 		return false
 	}
-	return item.Class == v1alpha1.Stale && !a.Target(item.Target).SweptOnlyByName
+	target := a.Target(item.Target)
+	return item.Class == v1alpha1.Stale && !target.SweptOnlyByName && target.ConfigFlag == configFlag
 }
 
-// RemoveAll returns the sweep for the stale items of a scan. Unless wide is true, it names at most 20 nodes.
-func (a *Adviser) RemoveAll(result *scan.Result, wide bool) Removal {
-	var all Removal
-	var needFlag, others []*scan.Node
-	for _, node := range result.Nodes {
-		swept := slices.DeleteFunc(slices.Clone(node.Items), func(item scan.Item) bool { return !a.isSwept(item, item.NeedsNodeFlag) })
-		if slices.ContainsFunc(swept, func(item scan.Item) bool { return item.NeedsNodeFlag }) {
-			needFlag = append(needFlag, node)
-		} else if slices.ContainsFunc(swept, func(item scan.Item) bool { return item.NodeName != "" }) {
-			others = append(others, node)
-		}
-		for _, item := range swept {
-			all.Add(item.Entries, item.Path == "")
+// forEachConfig calls remove for each Target.ConfigFlag of the nodes' items, because a sweep takes only one configuration. It
+// returns the results that remove something. mustNameTargets is true if the sweep could otherwise include the items of another.
+func (a *Adviser) forEachConfig(nodes []*scan.Node, remove func(configFlag string, mustNameTargets bool) Removal) (removals []Removal) {
+	flags := sets.New[string]()
+	for _, node := range nodes {
+		for _, item := range node.Items {
+			flags.Insert(a.Target(item.Target).ConfigFlag)
 		}
 	}
-	if len(needFlag) == 0 {
-		return all
+	for _, flag := range sets.List(flags) {
+		removal := remove(flag, flag != "" || len(flags) > 1)
+		if flag != "" {
+			removal.Args = append(removal.Args, flag)
+		}
+		if removal.Total() > 0 {
+			removals = append(removals, removal)
+		}
 	}
-
-	// --node also limits the sweep, so it has to name the other nodes too. Those go last, because a sweep removes the
-	// evidence that a name was a Node.
-	const maxNodes = 20
-	nodes := slices.Concat(needFlag, others)
-	if !wide {
-		nodes = nodes[:min(len(nodes), maxNodes)]
-	}
-	removal := a.removeNamed(nodes, func(item scan.Item) string { return item.NodeName })
-	removal.IsPartial = removal.Tally != all.Tally
-	return removal
+	return removals
 }
 
-// RemoveNode returns the sweep for the stale items of one node.
-func (a *Adviser) RemoveNode(node *scan.Node) Removal {
-	// Without an exact name, the key itself is safe to pass, because then only trusted targets have stale items.
-	return a.removeNamed([]*scan.Node{node}, func(item scan.Item) string { return cmp.Or(item.NodeName, item.Key) })
+// RemoveAll returns the sweeps for the stale items of a scan. Unless wide is true, each names at most 20 nodes.
+func (a *Adviser) RemoveAll(result *scan.Result, wide bool) []Removal {
+	return a.forEachConfig(result.Nodes, func(configFlag string, mustNameTargets bool) Removal {
+		var all Removal
+		var needFlag, others []*scan.Node
+		targets := sets.New[string]()
+		for _, node := range result.Nodes {
+			swept := slices.DeleteFunc(slices.Clone(node.Items), func(item scan.Item) bool { return !a.isSwept(item, configFlag, item.NeedsNodeFlag) })
+			if slices.ContainsFunc(swept, func(item scan.Item) bool { return item.NeedsNodeFlag }) {
+				needFlag = append(needFlag, node)
+			} else if slices.ContainsFunc(swept, func(item scan.Item) bool { return item.NodeName != "" }) {
+				others = append(others, node)
+			}
+			for _, item := range swept {
+				all.Add(item.Entries, item.Path == "")
+				targets.Insert(a.Target(item.Target).Argument)
+			}
+		}
+		if mustNameTargets {
+			all.Args = sets.List(targets)
+		}
+		if len(needFlag) == 0 {
+			return all
+		}
+
+		// --node also limits the sweep, so it has to name the other nodes too. Those go last, because a sweep removes the
+		// evidence that a name was a Node.
+		const maxNodes = 20
+		nodes := slices.Concat(needFlag, others)
+		if !wide {
+			nodes = nodes[:min(len(nodes), maxNodes)]
+		}
+		removal := a.removeNamed(nodes, configFlag, mustNameTargets, func(item scan.Item) string { return item.NodeName })
+		removal.IsPartial = removal.Tally != all.Tally
+		return removal
+	})
+}
+
+// RemoveNode returns the sweeps for the stale items of one node.
+func (a *Adviser) RemoveNode(node *scan.Node) []Removal {
+	nodes := []*scan.Node{node}
+	return a.forEachConfig(nodes, func(configFlag string, mustNameTargets bool) Removal {
+		// Without an exact name, the key itself is safe to pass, because then only trusted targets have stale items.
+		return a.removeNamed(nodes, configFlag, mustNameTargets, func(item scan.Item) string { return cmp.Or(item.NodeName, item.Key) })
+	})
 }
 
 // removeNamed returns a sweep with --node. nameOf returns the value of that flag for an item, or "" to leave it out.
-func (a *Adviser) removeNamed(nodes []*scan.Node, nameOf func(scan.Item) string) (removal Removal) {
+func (a *Adviser) removeNamed(nodes []*scan.Node, configFlag string, mustNameTargets bool, nameOf func(scan.Item) string) (removal Removal) {
 	const withNodeFlag = true
 	targets, flags, leavesItems := sets.New[string](), sets.New[string](), false
 	for _, node := range nodes {
 		for _, item := range node.Items {
-			if target := a.Target(item.Target); a.isSwept(item, withNodeFlag) && nameOf(item) != "" {
+			if target := a.Target(item.Target); a.isSwept(item, configFlag, withNodeFlag) && nameOf(item) != "" {
 				targets.Insert(target.Argument)
 				flags.Insert("--node=" + nameOf(item))
 				removal.Add(item.Entries, item.Path == "")
 			} else if item.Class != v1alpha1.Live && !target.ReportOnly {
-				leavesItems = true
+				leavesItems = true // the sweep would fail because of it, or trust a name that is only a guess
 			}
 		}
 	}
-	if leavesItems { // the sweep would fail because of them, or trust a name that is only a guess
+	if leavesItems || mustNameTargets {
 		removal.Args = sets.List(targets)
 	}
 	removal.Args = append(removal.Args, sets.List(flags)...)
 	return removal
+}
+
+// sweepsOf returns the commands that sweep the named targets for one node.
+func (a *Adviser) sweepsOf(targets sets.Set[string], node string) (commands []string) {
+	argumentsByFlag := map[string][]string{}
+	for name := range targets {
+		target := a.Target(name)
+		argumentsByFlag[target.ConfigFlag] = append(argumentsByFlag[target.ConfigFlag], target.Argument)
+	}
+	for _, flag := range slices.Sorted(maps.Keys(argumentsByFlag)) {
+		args := append(slices.Sorted(slices.Values(argumentsByFlag[flag])), "--node="+node)
+		if flag != "" {
+			args = append(args, flag)
+		}
+		commands = append(commands, a.Sweep(args...))
+	}
+	return commands
 }
 
 // NodeToExplain returns the node that a scan suggests for why, or "".

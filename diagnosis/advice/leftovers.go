@@ -39,14 +39,14 @@ type Adviser struct {
 	Quote func(word string) string
 	// Reports holds the SweepReports with a recent heartbeat.
 	Reports []*v1alpha1.SweepReport
-	// WhyWithAgentConfig is set if the agents have targets that the scan did not know. It is the command that includes them.
-	WhyWithAgentConfig string
 }
 
 // Target is what advice needs to know about a target.
 type Target struct {
 	// Argument selects the target in a sweep.
 	Argument string
+	// ConfigFlag is set if a sweep covers the target only with this flag.
+	ConfigFlag string
 	// Preset and ManualStep are those of the target's preset, if it has one.
 	Preset, ManualStep string
 	// Impact is that of the preset with a target of this name, so that it also applies to an adapted copy.
@@ -136,12 +136,6 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 			label = "Later"
 		}
 		all = append(all, Advice{Text: label + rest, Commands: commands})
-	}
-
-	mayHaveTarget := len(result.PossiblyStale) > 0 || (isLost(node) && len(node.Mentions) > 0)
-	if a.WhyWithAgentConfig != "" && mayHaveTarget {
-		add(": The agents may already have a target for this. Run the command again with their configuration:", a.WhyWithAgentConfig)
-		return all
 	}
 
 	seen := sets.New("")

@@ -70,7 +70,7 @@ func (a *Adviser) itemsWithOwnSweep(node *scan.Node) (items []*scan.Item) {
 
 // ownSweep returns the sweep of the item's target for one name, under its conditions.
 func (a *Adviser) ownSweep(node *scan.Node, item *scan.Item, name string) Advice {
-	commands := []string{a.Sweep(a.Target(item.Target).Argument, "--node="+name)}
+	commands := a.sweepsOf(sets.New(item.Target), name)
 	if item.IsLock {
 		return Advice{Text: release(node, item, name), Commands: commands}
 	}

@@ -31,6 +31,10 @@ type cluster struct {
 	discover func() (*apiResources, error) // performs API discovery once, and caches the result
 	progress *printer.Progress
 
+	// These are empty with --config.
+	agentConfigs []*agentConfig
+	agentTargets map[string]agentTarget // by name
+
 	namesTargets bool                  // the arguments name targets
 	targets      []status.Target       // selected by the arguments and flags
 	unserved     map[string]error      // by resource or group: why built-in targets were left out
@@ -74,7 +78,7 @@ func (o *targetOptions) connect(cmd *cobra.Command, args []string) (*cluster, er
 		isUsage := exit != nil && exit.code == exitUsage
 		if isUsage && len(args) > 0 && c.refreshAgents(cmd.Context()) == nil { // an argument may name one of their targets
 			for _, unknown := range c.unknownTargets() {
-				err = usageErrorf("%w\nNote: %s", err, unknown.String())
+				err = usageErrorf("%w\nNote: %s", err, unknown)
 			}
 		}
 		return nil, err
@@ -89,20 +93,6 @@ func (c *cluster) freshReports() []*v1alpha1.SweepReport {
 		return nil
 	}
 	return c.agents.FreshReports()
-}
-
-// unknownTargets returns nothing if the arguments have selected the targets.
-func (c *cluster) unknownTargets() []unknownTargets {
-	if c.namesTargets {
-		return nil
-	}
-	all := c.opts.findUnknownTargets(c.cfg, c.freshReports())
-	for i := range all {
-		if !c.mayReadConfig(all[i].configFlag) {
-			all[i].configFlag = ""
-		}
-	}
-	return all
 }
 
 // refreshAgents makes the nodes of running agents count as live.
@@ -153,10 +143,16 @@ func (c *cluster) addWarning(err error) {
 	}
 }
 
-func (c *cluster) buildPlan(ctx context.Context, targets []status.Target, skipOverLimit bool) (*sweep.Plan, error) {
+// planOptions holds the settings of a sweep.Plan.
+type planOptions struct {
+	skipOverLimit bool
+	listsLive     bool // the output lists the live items, instead of counting them
+}
+
+func (c *cluster) buildPlan(ctx context.Context, targets []status.Target, opts planOptions) (*sweep.Plan, error) {
 	defer c.progress.Clear()
 	plan := sweep.NewPlan(c.client, c.tracker)
-	plan.SkipOverLimit = skipOverLimit
+	plan.SkipOverLimit, plan.OmitLive = opts.skipOverLimit, !opts.listsLive
 	for i, target := range targets {
 		c.progress.Status("Reading target %d of %d: %s", i+1, len(targets), target.Name)
 		if err := plan.Add(ctx, target); err != nil {
@@ -171,10 +167,8 @@ func (c *cluster) newHeader(kind string) printer.Header {
 	header := c.opts.newHeader(kind, c.client.Config().Host)
 	header.Namespace = scope.Namespace
 	header.LabelSelector = scope.LabelSelector
-	for _, unknown := range c.unknownTargets() {
-		header.Warnings = append(header.Warnings, unknown.String())
-	}
-	header.Warnings = append(header.Warnings, c.warnings...)
+	header.AgentConfigurations = c.agentConfigSources()
+	header.Warnings = append(c.unknownTargets(), c.warnings...)
 	return header
 }
 
@@ -206,19 +200,21 @@ func checkReports(reports []status.TargetReport) error {
 // state of an element of c.targets.
 func (c *cluster) checkInstalled(state func(i int) status.State) error {
 	var own []string
+	var source string
 	for i, target := range c.targets {
 		if state(i) != status.NotInstalled {
 			return nil
 		}
 		if !target.FromPreset {
 			own = append(own, target.Resource.GroupResource().String())
+			_, source = c.configOf(target.Name)
 		}
 	}
-	if len(own) == 0 {
+	if len(own) == 0 || (c.opts.configFile == "" && !c.namesTargets) {
 		return nil
 	}
 	return fmt.Errorf("no target was checked, because the cluster does not serve %s; check the context, and the spelling in %s",
-		strings.Join(own, ", "), c.opts.configFile)
+		strings.Join(own, ", "), source)
 }
 
 // incompleteError lists the first problems of targets, and returns nil if there are none.

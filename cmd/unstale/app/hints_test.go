@@ -83,9 +83,9 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 	}
 
 	// TestFollowingTheHints has the init of why, and the other TestStatusSuggests tests have the why and the presets of status.
-	// TestTargetsThatOnlyAgentsKnow has the why of why, and TestInstallationGuide in test/e2e the kubectl command of status.
+	// TestInstallationGuide in test/e2e has the kubectl command of status.
 	// TestManyObjectsGoToFile has those of undo.
-	covered := map[string]int{"why.go": 2, "status.go": 3, "undo_objects.go": 2}
+	covered := map[string]int{"why.go": 1, "status.go": 3, "undo_objects.go": 2}
 	for _, tc := range []struct {
 		source   string // the file with the hints
 		args     []string

@@ -51,6 +51,7 @@ func (o *globalOptions) addFlags(root *cobra.Command) {
 	root.PersistentFlags().AddFlagSet(o.connectionFlags)
 	root.PersistentFlags().IntVarP(&o.verbosity, "v", "v", 0, "Log level: 1 logs each removal, and 6 each request")
 	registerCompletion(root, clientcmd.FlagContext, o.completeContexts)
+	registerCompletion(root, clientcmd.FlagNamespace, completeNames(o.namesOf(kube.Namespaces)))
 }
 
 func (o *globalOptions) clientConfig() clientcmd.ClientConfig {

@@ -13,7 +13,6 @@ import (
 
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
-	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/diagnosis/scan"
@@ -69,8 +68,9 @@ if its Node is deleted. It is blocked if its Node is deleted but something else
 protects it, such as a finalizer. It is unverified if no Node has its name, and
 nothing shows that one ever did.
 
-By default, it evaluates all presets whose resources are installed, or all
-targets of --config. For a resource without a preset, run init first.
+By default, it evaluates the presets whose resources are installed, and the
+agents' own targets. With --config, it evaluates only the targets of that
+configuration. For a resource without a target, run init first.
 
 If --config enables nodeRecovery, the plan includes the earliest action for each
 unhealthy Node. It assumes that gossip does not reach the Node's agent and that
@@ -81,7 +81,7 @@ The exit code is 1 if a target could not be evaluated completely.`,
   unstale plan nri-plugins -n kube-system
   unstale plan --node worker-7
   unstale plan --config unstale.yaml -o json`,
-		ValidArgsFunction: completePresets,
+		ValidArgsFunction: completeNames(o.targetNames),
 		RunE:              func(cmd *cobra.Command, args []string) error { return runPlan(cmd, args, o, out) },
 	}
 	o.addFlags(cmd)
@@ -97,18 +97,18 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	}
 	ctx := cmd.Context()
 	c.loadTracker(ctx)
-	plan, err := c.buildPlan(ctx, c.targets, false)
+	plan, err := c.buildPlan(ctx, c.targets, planOptions{listsLive: out.showAll || out.output.IsStructured()})
 	if err != nil {
 		return err
 	}
 	c.warnAbout(plan)
 
 	reports, skipped := []status.TargetReport{}, []status.TargetReport{}
-	var stale status.Tally // enforced or not, because a sweep that asks ignores enforce
+	var swept []status.TargetReport // enforced or not, because a sweep that asks ignores enforce
 	for i, report := range plan.Reports {
 		isSwept := c.namesTargets || !c.isSweptOnlyByName(&c.targets[i])
-		if isSwept {
-			stale.Add(int(report.Stale), report.Kind == status.KindObjects)
+		if isSwept && report.Stale > 0 {
+			swept = append(swept, report)
 		}
 		// With --node, the plan is that of the same sweep. Without it, the plan also shows what only agents would remove.
 		// A failed target always stays, so that its error is shown.
@@ -124,18 +124,40 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 		reports = append(reports, recovery.Plan(ctx))
 	}
 
-	var hints []printer.Hint
-	if stale.Total() > 0 {
-		sweepArgs := slices.Clone(args)
-		for _, node := range o.nodes {
+	hints := append(c.suggestSweeps(swept, args), c.explainSkippedLocks(plan.Reports)...)
+	c.warnAboutBuiltinPresets(reports)
+	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, OverLimit: plan.OverLimit, Hints: hints}, skipped...)
+	if err == nil && out.exitCode {
+		err = c.checkAgentTargets()
+	}
+	return cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))
+}
+
+// suggestSweeps returns one sweep for each configuration that the reports' targets come from. args holds the arguments of the plan.
+func (c *cluster) suggestSweeps(reports []status.TargetReport, args []string) (hints []printer.Hint) {
+	byFlag := map[string][]status.TargetReport{}
+	for _, report := range reports {
+		flag := c.configFlagFor(report.Target)
+		byFlag[flag] = append(byFlag[flag], report)
+	}
+	for _, flag := range slices.Sorted(maps.Keys(byFlag)) {
+		var stale status.Tally
+		var sweepArgs []string
+		for _, report := range byFlag[flag] {
+			stale.Add(int(report.Stale), report.Kind == status.KindObjects)
+			sweepArgs = append(sweepArgs, argumentFor(c.target(report.Target)))
+		}
+		if flag != "" {
+			sweepArgs = append(sweepArgs, flag)
+		} else if len(byFlag) == 1 {
+			sweepArgs = slices.Clone(args)
+		}
+		for _, node := range c.opts.nodes {
 			sweepArgs = append(sweepArgs, "--node="+node)
 		}
 		hints = append(hints, c.newHint("Remove "+printer.Describe(stale), "sweep", sweepArgs...))
 	}
-	hints = append(hints, c.explainSkippedLocks(plan.Reports)...)
-	c.warnAboutBuiltinPresets(reports)
-	err = out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, OverLimit: plan.OverLimit, Hints: hints}, skipped...)
-	return cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))
+	return hints
 }
 
 // explainSkippedLocks warns about what a sweep leaves in the targets that it must be given by name, and suggests the command that
@@ -178,12 +200,12 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 			c.addWarning(fmt.Errorf("before a sweep releases the lock of %s, check that %s; also check that %s",
 				argumentFor(target), advice.ControlPlaneIsComplete, advice.NoBadUpdateAwaits))
 		}
-		switch {
+		switch cfg, _ := c.configOf(target.Name); {
 		case report.Mode == status.Enforce:
-		case target.Lock && !c.cfg.MayEnforceLocks():
+		case target.Lock && !cfg.MayEnforceLocks():
 			c.addWarning(fmt.Errorf("with this configuration, agents may not release the lock of %s, because nodeRecovery deletes Nodes with "+
 				"confirm: Label; only a sweep without --yes can", argumentFor(target)))
-		default:
+		case !cfg.Paused:
 			reported = append(reported, argumentFor(target))
 		}
 	}
@@ -201,7 +223,8 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 	}
 	if c.cfg.Paused {
 		c.addWarning(fmt.Errorf("%s is paused, so removals were stopped on purpose; with this configuration, agents and sweeps with --yes remove nothing", c.opts.configFile))
-	} else if len(reported) > 0 {
+	}
+	if len(reported) > 0 {
 		c.addWarning(fmt.Errorf("with this configuration, agents and sweeps with --yes remove nothing from %s; "+
 			"to change that, add the preset or the target to enforce", strings.Join(reported, ", ")))
 	}
@@ -233,27 +256,6 @@ func (c *cluster) warnAboutRelease(target *status.Target, kind string) {
 	}
 	c.addWarning(fmt.Errorf("if agents enforce %s, they can release a deleted Node's lock without asking; to stop them, annotate its %s "+
 		"with %s=true, which also hides it from the scan until you remove the annotation", argumentFor(target), kind, document.KeepAnnotation))
-}
-
-// warnAboutBuiltinPresets warns if a plan without --config removes anything in a cluster whose agents have targets. It compares no
-// names, because the agents can have a renamed copy of a target, or leave a preset off on purpose. Call it after the other
-// warnings have been added, so that this one is the closest to a sweep's question.
-func (c *cluster) warnAboutBuiltinPresets(planned []status.TargetReport) {
-	removes := func(t status.TargetReport) bool { return t.Mode == status.Enforce && t.Count(verdict.Remove) > 0 }
-	if c.opts.configFile != "" || !slices.ContainsFunc(planned, removes) {
-		return
-	}
-	for _, report := range c.agents.Reports() { // even an outdated one shows that someone has chosen targets
-		if len(report.Status.Targets) == 0 {
-			continue
-		}
-		flag := configFlagOf(report)
-		if !c.mayReadConfig(flag) {
-			flag = unnamedConfigFlag
-		}
-		c.addWarning(fmt.Errorf("this plan uses the built-in presets, so it may include state that the agents of SweepReport %s leave out on purpose; "+
-			"to exclude that state, pass %s", report.Name, flag))
-	}
 }
 
 // pausedReports returns the names of the reports in which some running agent is paused.

@@ -173,6 +173,7 @@ removes it. Without a command, it runs the scan, which changes nothing.`
 		newCRDCommand(),
 		newKeygenCommand(),
 	)
+	addCompletionCommand(root)
 	setUpHelp(root)
 	return root
 }

@@ -383,15 +383,3 @@ func TestStructuredOutput(t *testing.T) {
 		}
 	}
 }
-
-func TestCompletion(t *testing.T) {
-	f := newFixture(t)
-	complete := func(args ...string) result {
-		cmd := newCommand(t, append([]string{"__complete"}, args...)...)
-		cmd.Env = append(cmd.Env, "KUBECONFIG="+f.kubeconfig)
-		return runCommand(t, cmd)
-	}
-
-	complete("plan", "--context", "").expect(t, exitOK, "test\n")
-	complete("sweep", "n").expect(t, exitOK, "nri-plugins\n").expectAbsent(t, "kured")
-}

@@ -26,6 +26,7 @@ type scanOptions struct {
 
 func (o *scanOptions) addSearchFlags(cmd *cobra.Command) {
 	cmd.Flags().StringSliceVar(&o.exclude, "exclude", nil, "Do not search this `resource` or unavailable API group for node names. A preset or target that covers it still reads it")
+	registerCompletion(cmd, "exclude", completeNames(o.customResourceNames))
 	addOutputFlag(cmd, &o.output, printer.Wide)
 }
 
@@ -35,14 +36,15 @@ func newScanCommand(global *globalOptions) *cobra.Command {
 		Use:   "scan",
 		Short: "Show which nodes cause trouble. This is the default command",
 		Long: `Show unhealthy Nodes and deleted nodes, with what they have left behind and what
-that blocks, worst first. This command changes nothing.
+that blocks, worst first. It uses the built-in presets and the agents' own
+targets, unless you pass --config. This command changes nothing.
 
 The exit code is 1 if a target failed, or if no resource could be read.
 
 With --exit-code, the command is stricter. It exits with 3 if the table lists a
-node. If the table is empty, but some resource could not be read, it exits
-with 1. The lines below the table, such as the names that are only possibly
-stale, do not affect the exit code.`,
+node. If the table is empty, but some resource or target of the agents could not
+be checked, it exits with 1. The lines below the table, such as the names that
+are only possibly stale, do not affect the exit code.`,
 		Example: `  unstale
   unstale scan -o wide --exclude backups.velero.io
   unstale scan --context staging --exit-code`,
@@ -86,7 +88,7 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 	case len(result.NotChecked) > 0:
 		return errors.New("the result is incomplete, because not all resources could be read")
 	}
-	return nil
+	return c.checkAgentTargets()
 }
 
 // reviewLock describes the command that the scan, plan and sweep all suggest for a target that is swept only by name.
@@ -98,7 +100,7 @@ func (c *cluster) scanHints(result *scan.Result, wide bool) (hints []printer.Hin
 	if explained != "" && explained != lock {
 		hints = append(hints, c.newHint("Explain a node", "why", explained))
 	}
-	if removal := adviser.RemoveAll(result, wide); removal.Total() > 0 {
+	for _, removal := range adviser.RemoveAll(result, wide) {
 		hints = append(hints, c.newHint(printer.DescribeRemoval(removal), "sweep", removal.Args...))
 	}
 	if lock != "" {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/advice"
@@ -30,11 +31,13 @@ cluster has more than one.
 The health is Healthy, Degraded or Unknown. It is Healthy only if every
 configured job was recently seen to work, including the kernel tables of each
 node. A pause makes it Degraded, and so does the hold after a mass deletion.
-Other stale state does not.`,
+Other stale state does not. After a change of the agents' ConfigMap, the health
+is not Healthy until every running agent has loaded it.`,
 		Example: `  unstale status
   unstale status --exit-code -o json`,
-		Args: cobra.MaximumNArgs(1),
-		RunE: o.run,
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: completeOnlyArgument(o.namesOf(v1alpha1.SweepReports)),
+		RunE:              o.run,
 	}
 	addOutputFlag(cmd, &o.output, printer.Wide)
 	cmd.Flags().BoolVar(&o.exitCode, "exit-code", false, "Exit with code 3 unless the report is Healthy")
@@ -71,6 +74,7 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 	summary := printer.NewStatus(header, reports[0], client.Now().Nearest(reports[0].Status.LastHeartbeatTime.Time))
 	summary.Wide = o.output == printer.Wide
 	if summary.Reason != v1alpha1.NoAgents {
+		o.compareWithConfigMap(cmd, summary, configSourceOf(reports[0]))
 		summary.Recovery = advice.Announce(reports[0], func(args []string) string { return o.suggestKubectl(cmd, args) })
 	}
 	summary.Presets = map[string]string{}
@@ -84,8 +88,8 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 			return
 		}
 		// Even a target with a built-in name needs the agents' configuration, because it can be a copy that covers less.
-		if flag := configFlagOf(reports[0]); flag != "" {
-			args = append(args, flag)
+		if source := configSourceOf(reports[0]); source != "" {
+			args = append(args, "--config="+source)
 		} else if slices.ContainsFunc(args, func(name string) bool { return summary.Presets[name] == "" }) {
 			args = append(args, "--config=FILE")
 		}
@@ -114,4 +118,19 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 		return &exitError{code: exitAttention}
 	}
 	return nil
+}
+
+// compareWithConfigMap notes the agents that have not loaded the configuration in source. They cannot tell that themselves, because
+// their kubelets deliver a change about a minute later.
+func (o *statusOptions) compareWithConfigMap(cmd *cobra.Command, summary *printer.Status, source string) {
+	if source == "" {
+		return
+	}
+	data, err := o.readConfigMap(cmd, source)
+	if err != nil {
+		summary.Warnings = append(summary.Warnings, "cannot tell whether the agents have loaded their latest configuration: "+firstLine(err))
+		return
+	}
+	hash, _ := config.HashOf(data) // no agent has loaded a file that is not YAML
+	summary.AwaitConfiguration(advice.AgentsWithOtherConfig(summary.Report, hash.String()))
 }

@@ -1,12 +1,14 @@
 package app
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
 	rbacv1 "k8s.io/api/rbac/v1"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/test/framework"
@@ -140,4 +142,48 @@ func TestStatusSuggestsPresetsWithoutTargets(t *testing.T) {
 
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"kernelTables": {"conntrack": "Report"}}}`)
 	runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK).expectAbsent(t, "No targets", "unstale presets")
+}
+
+// TestStatusAwaitsTheConfigMap follows a change from the ConfigMap to two agents.
+func TestStatusAwaitsTheConfigMap(t *testing.T) {
+	f := newFixture(t)
+	status := func() result { return runCLI(t, "status", f.namespace, "--exit-code", "--kubeconfig", f.kubeconfig) }
+	load := func(node, text string) {
+		hash, err := config.HashOf([]byte(text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
+			fmt.Sprintf(`{"status": {"nodes": {%q: {"configHash": %q, "generation": 1, "applied": true}}}}`, node, hash))
+	}
+	const before, after = configHeader + "paused: false", configHeader + "paused: true\nfieldOfANewerVersion: 1"
+	f.setReport(f.nodes[0], 0)
+	f.nameConfigInReport(f.applyConfigMap("agents", "unstale.yaml", before+" # a comment"))
+	f.setReady()
+	load(f.nodes[0], before)
+	load(f.nodes[1], before)
+	status().expect(t, exitOK, ": Healthy")
+
+	f.applyConfigMap("agents", "unstale.yaml", after)
+	status().expect(t, exitAttention, ": Unknown", "not in effect yet on "+f.nodes[0]+", "+f.nodes[1], "Next step: Wait").expectAbsent(t, "PAUSED")
+	load(f.nodes[0], after)
+	status().expect(t, exitAttention, "not in effect yet on "+f.nodes[1])
+	load(f.nodes[1], after)
+	status().expect(t, exitOK).expectAbsent(t, "not in effect")
+
+	f.applyConfigMap("agents", "unstale.yaml", "not: [YAML")
+	status().expect(t, exitAttention, "not in effect yet")
+	f.forbidConfigMap()
+	status().expect(t, exitOK, "Warning: cannot tell whether the agents have loaded", "lacks this rule")
+}
+
+func TestStatusSaysWhyStaleStateStays(t *testing.T) {
+	f := newFixture(t)
+	stale := v1alpha1.Result{State: v1alpha1.OK, Mode: v1alpha1.Report, StaleNames: []string{"gone-a"}}
+	f.setReport(f.nodes[0], 0, v1alpha1.TargetStatus{Name: "widgets", Result: stale})
+	f.setReady()
+	runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "add widgets to enforce")
+
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"paused": true, "nodes": {"`+f.nodes[0]+`": {"paused": true}}}}`)
+	runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "PAUSED", "gone-a").expectAbsent(t, "enforce")
 }

@@ -27,7 +27,7 @@ type sweepOptions struct {
 }
 
 func newSweepCommand(global *globalOptions) *cobra.Command {
-	o := &sweepOptions{targetOptions: targetOptions{globalOptions: global}}
+	o := &sweepOptions{targetOptions: targetOptions{globalOptions: global, removes: true}}
 	cmd := &cobra.Command{
 		Use:   "sweep [PRESET|TARGET|RESOURCE]...",
 		Short: "Remove stale entries and objects, after confirmation",
@@ -37,9 +37,10 @@ stale and unchanged. Each removal is first saved to an undo file. This command
 needs no agents, and is safe to interrupt and repeat.
 
 It sweeps the targets of --config, except those that set "reportOnly: true".
-Without --config, it sweeps the built-in presets whose resources are installed,
-whatever the agents' configuration says. To exclude a resource from every sweep,
-annotate it with unstale.dev/keep=true.
+Without --config, it sweeps the built-in presets whose resources are installed.
+If the agents have a copy of a preset's target, the sweep obeys the limits of
+that copy, including "reportOnly". It covers none of their other targets. To
+exclude a resource from every sweep, annotate it with unstale.dev/keep=true.
 
 A target with an unusually long grace period is swept only if you name it. For
 example, "sweep kured" has a grace period of an hour. If you also pass --node,
@@ -63,7 +64,7 @@ on purpose, by unstale.dev/keep or by "reportOnly", does not count.`,
   unstale sweep nri-plugins --dry-run
   unstale sweep --node worker-7 --node worker-8
   unstale sweep --config unstale.yaml --yes --undo-file - >undo.jsonl`,
-		ValidArgsFunction: completePresets,
+		ValidArgsFunction: completeNames(o.targetNames),
 		RunE:              o.run,
 	}
 	o.targetOptions.addFlags(cmd)
@@ -144,7 +145,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 
 // buildAndPrintPlan also returns the reports of the skipped targets.
 func (o *sweepOptions) buildAndPrintPlan(c *cluster, included, skipped []status.Target) (*sweep.Plan, []status.TargetReport, error) {
-	skippedPlan, err := c.buildPlan(c.cmd.Context(), skipped, o.yes)
+	skippedPlan, err := c.buildPlan(c.cmd.Context(), skipped, planOptions{skipOverLimit: o.yes})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -156,7 +157,7 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, included, skipped []status.
 	hints := c.explainSkippedLocks(skippedPlan.Reports)
 
 	// A user who reviews the plan may approve more removals than maxStale allows. With --yes, there is no review.
-	plan, err := c.buildPlan(c.cmd.Context(), included, o.yes)
+	plan, err := c.buildPlan(c.cmd.Context(), included, planOptions{skipOverLimit: o.yes, listsLive: o.showAll || o.output.IsStructured()})
 	if err != nil {
 		return nil, nil, err
 	}

@@ -3,6 +3,7 @@ package app
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -28,10 +29,15 @@ type targetOptions struct {
 	labelSelector string
 	trusted       bool
 	nodes         []string
+	removes       bool // the command is a sweep
 }
 
 func (o *targetOptions) addConfigFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.configFile, "config", "", configFlagUsage+". Defaults to the built-in presets")
+	fallback := "the built-in presets and the agents' own targets"
+	if o.removes {
+		fallback = "the built-in presets"
+	}
+	cmd.Flags().StringVar(&o.configFile, "config", "", configFlagUsage+". Defaults to "+fallback)
 }
 
 func (o *targetOptions) addAllNamespacesFlag(cmd *cobra.Command) {
@@ -52,6 +58,7 @@ func (o *targetOptions) addFlags(cmd *cobra.Command) {
 func (o *targetOptions) addNodesFlag(cmd *cobra.Command, usage string) {
 	// A StringSlice would turn an empty value, as from an unset shell variable, into no limit at all.
 	cmd.Flags().StringArrayVar(&o.nodes, "node", nil, usage+". Can be repeated")
+	registerCompletion(cmd, "node", completeNames(o.nodeNames))
 }
 
 // parseNodes validates the values of --node, and reduces them to names.
@@ -133,16 +140,12 @@ func discoverAPI(ctx context.Context, client *kube.Client) (*apiResources, error
 }
 
 // selectTargets sets c.targets, restricted to the scope. Without arguments, it selects all targets of --config, or else
-// the presets whose resources are installed.
+// the presets whose resources are installed and the agents' own targets.
 func (c *cluster) selectTargets(args []string) error {
 	if _, err := labels.Parse(c.opts.labelSelector); err != nil {
 		return usageErrorf("invalid --selector: %w", err)
 	}
 	if err := c.opts.parseNodes(); err != nil {
-		return err
-	}
-	targets, err := c.resolveArguments(args)
-	if err != nil {
 		return err
 	}
 	scope := c.opts.scope()
@@ -152,9 +155,24 @@ func (c *cluster) selectTargets(args []string) error {
 
 	// Discovery is needed only to tell which resources are installed, or which are cluster-scoped.
 	onlyInstalled := len(args) == 0 && c.opts.configFile == ""
-	api := &apiResources{}
+	api, err := &apiResources{}, error(nil)
 	if onlyInstalled || scope.Namespace != "" {
 		if api, err = c.discover(); err != nil {
+			return err
+		}
+	}
+
+	targets := c.cfg.StatusTargets()
+	if c.opts.configFile == "" {
+		_ = c.refreshAgents(c.cmd.Context()) // a later refresh reports the error
+		c.agentConfigs = c.opts.readAgentConfigs(c.cmd, c.agents.Reports()...)
+		targets, c.agentTargets = addAgentTargets(targets, c.agentConfigs)
+	}
+	if targets, err = c.resolveArguments(args, targets); err != nil {
+		return err
+	}
+	if c.opts.removes && c.opts.configFile == "" {
+		if targets, err = c.limitSweep(targets, len(args) > 0); err != nil {
 			return err
 		}
 	}
@@ -201,11 +219,13 @@ func restrictToScope(targets []status.Target, scope scan.Scope, api *apiResource
 	return inside, outside
 }
 
-// selectInstalled returns the targets whose resources may be served. It records those that cannot be checked.
+// selectInstalled leaves out the presets' targets whose resources are not served. It records those that cannot be checked.
 func (c *cluster) selectInstalled(targets []status.Target, api *apiResources) (installed []status.Target) {
 	for _, target := range targets {
 		resource, served := api.find(&target)
 		switch version := target.Resource.Version; {
+		case !target.FromPreset: // it may have a typo, so its state is shown
+			installed = append(installed, target)
 		case !served && api.failed[target.Resource.Group] == nil: // after a failure, the resource may exist
 		case !served && target.ReportOnly: // nothing would be removed, so an aggregated API that is down must not fail a sweep
 			c.unserved[target.Resource.Group] = api.failed[target.Resource.Group]
@@ -219,8 +239,7 @@ func (c *cluster) selectInstalled(targets []status.Target, api *apiResources) (i
 }
 
 // resolveArguments returns each configured target that the arguments name once, or all of them if there is no argument.
-func (c *cluster) resolveArguments(args []string) (named []status.Target, err error) {
-	configured := c.cfg.StatusTargets()
+func (c *cluster) resolveArguments(args []string, configured []status.Target) (named []status.Target, err error) {
 	if len(args) == 0 {
 		return configured, nil
 	}
@@ -241,8 +260,9 @@ func (c *cluster) resolveArguments(args []string) (named []status.Target, err er
 // resolveArgument tries an argument as the name of a target or a preset, and then as the name of an API resource.
 func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]status.Target, error) {
 	preset, isPreset := findPreset(arg)
+	isNamed := func(t status.Target) bool { return t.Name == arg || slices.Contains(preset.TargetNames(), t.Name) }
 	matches := slices.DeleteFunc(slices.Clone(configured), func(t status.Target) bool {
-		return t.Name != arg && !slices.Contains(preset.TargetNames(), t.Name)
+		return !isNamed(t) && !slices.ContainsFunc(c.agentTargets[t.Name].originals, isNamed)
 	})
 	if len(matches) > 0 {
 		return matches, nil
@@ -258,7 +278,7 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]sta
 	if err != nil {
 		return nil, err
 	}
-	resource, err := api.resolve(arg, append(presetNames(), c.cfg.TargetNames()...))
+	resource, err := api.resolve(arg, slices.Concat(presetNames(), c.cfg.TargetNames(), slices.Sorted(maps.Keys(c.agentTargets))))
 	switch {
 	case err == nil:
 	case isPreset: // without --config, all presets are configured
@@ -294,7 +314,8 @@ func (c *cluster) target(name string) *status.Target {
 }
 
 func (c *cluster) isSweptOnlyByName(target *status.Target) bool {
-	return sweep.IsSweptOnlyByName(target, c.cfg.GracePeriod.Duration)
+	cfg, _ := c.configOf(target.Name)
+	return sweep.IsSweptOnlyByName(target, cfg.GracePeriod.Duration)
 }
 
 // argumentFor returns the argument that selects only this target: the name of its preset if that has no other.

@@ -288,9 +288,6 @@ func (o *undoOptions) readHistory(
 		start := history.PrunedBefore.UTC().Format(time.RFC3339)
 		input.warnings = append(input.warnings, "the history is full, and begins only at "+start+"; earlier removals may be missing from it")
 	}
-	for _, unknown := range o.findUnknownTargets(cfg, reports) {
-		input.warnings = append(input.warnings, unknown.String())
-	}
 	if slices.ContainsFunc(input.records, isObjectWithoutContent) {
 		input.warnings = append(input.warnings, "the history has no backup of Secrets, and deletes the oldest backups to make room for newer ones")
 	}

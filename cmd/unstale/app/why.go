@@ -28,7 +28,7 @@ The exit code is 1 if a target failed, or if no resource could be read.`,
 		Example: `  unstale why worker-7
   unstale why node/worker-7 -o yaml`,
 		Args:              cobra.ExactArgs(1),
-		ValidArgsFunction: cobra.NoFileCompletions,
+		ValidArgsFunction: completeOnlyArgument(o.nodeNames),
 		RunE:              func(cmd *cobra.Command, args []string) error { return runWhy(cmd, trimNodePrefix(args[0]), o) },
 	}
 	o.addFlags(cmd)
@@ -67,15 +67,12 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 		}
 	}
 	why := &printer.Why{Scan: o.newOutput(c, "Why", result), Node: node}
-	if unknown := c.unknownTargets(); len(unknown) == 1 && unknown[0].configFlag != "" && o.configFile == "" {
-		adviser.WhyWithAgentConfig = c.opts.suggestCommand(cmd, "why", node, unknown[0].configFlag)
-	}
 	why.Advice, why.Recovery = adviser.ForLeftovers(result, node), adviser.AnnounceFor(found)
 	if found.State == stuck.Deleted || found.State == stuck.NotFound {
 		// The answer is complete without this, so it does not matter if the user may not read the history.
 		why.RecoveryDeletionTime, _ = undo.LastRecordTime(cmd.Context(), c.client, found.Name, noderecovery.ActionReasons[noderecovery.Prune])
 	}
-	if removal := adviser.RemoveNode(found); removal.Total() > 0 {
+	for _, removal := range adviser.RemoveNode(found) {
 		why.Hints = append(why.Hints, c.newHint(printer.DescribeRemoval(removal), "sweep", removal.Args...))
 	}
 	if alias := advice.AliasToReview(found, node); alias != "" {
@@ -102,6 +99,7 @@ func (c *cluster) adviser() *advice.Adviser {
 			target := c.target(name)
 			preset, _ := presetForTarget(name)
 			t := advice.Target{Argument: argumentFor(target), Impact: preset.Impact, ReportOnly: target.ReportOnly, SweptOnlyByName: c.isSweptOnlyByName(target)}
+			t.ConfigFlag = c.configFlagFor(name)
 			if target.FromPreset {
 				t.Preset, t.ManualStep = preset.Name, preset.ManualStep
 			}

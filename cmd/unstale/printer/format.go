@@ -57,6 +57,8 @@ type Header struct {
 	Context       string `json:"context"`
 	Namespace     string `json:"namespace,omitempty"`
 	LabelSelector string `json:"labelSelector,omitempty"`
+	// AgentConfigurations names the agents' configurations whose targets the command has added to the presets, as for --config.
+	AgentConfigurations []string `json:"agentConfigurations,omitempty"`
 	// Warnings describes limitations of the result.
 	Warnings []string `json:"warnings,omitempty"`
 }
@@ -67,6 +69,12 @@ func TypeOf(kind string) metav1.TypeMeta {
 }
 
 func (h *Header) writeContext(out *Buffer) {
+	h.writeContextLines(out, "")
+	out.Printf("\n")
+}
+
+// writeContextLines says where the command has looked, and with which targets. suffix ends the first line.
+func (h *Header) writeContextLines(out *Buffer, suffix string) {
 	out.Printf("Context: %s", h.Context)
 	if h.Namespace != "" {
 		out.Printf(", namespace: %s", h.Namespace)
@@ -74,7 +82,10 @@ func (h *Header) writeContext(out *Buffer) {
 	if h.LabelSelector != "" {
 		out.Printf(", selector: %s", h.LabelSelector)
 	}
-	out.Printf("\n\n")
+	out.Printf("%s\n", suffix)
+	if len(h.AgentConfigurations) > 0 {
+		out.fill("", "Includes the agents' targets from "+strings.Join(h.AgentConfigurations, ", "), out.Width)
+	}
 }
 
 func (h *Header) writeWarnings(out *Buffer) {

@@ -42,10 +42,7 @@ type Scan struct {
 
 // WriteText writes a row for each node that needs attention, followed by the guesses and by what was checked.
 func (s *Scan) WriteText(out *Buffer) {
-	var context Buffer
-	s.writeContext(&context)
-	out.text.WriteString(strings.TrimRight(context.String(), "\n"))
-	out.Printf(" (%s)\n", Count(s.ExistingNodes, "node"))
+	s.writeContextLines(out, " ("+Count(s.ExistingNodes, "node")+")")
 
 	nodes := slices.DeleteFunc(slices.Clone(s.Nodes), func(n *scan.Node) bool { return !s.Wide && !n.NeedsAttention() })
 	footer := &Buffer{Width: out.Width}

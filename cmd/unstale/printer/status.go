@@ -30,6 +30,8 @@ type Status struct {
 	Report *v1alpha1.SweepReportStatus `json:"report"`
 	// LastRemovalTime is when the agents last removed an entry or object, or acted on a Node.
 	LastRemovalTime time.Time `json:"lastRemovalTime,omitzero"`
+	// AwaitingConfiguration lists the nodes whose agents have not loaded the last change of their ConfigMap.
+	AwaitingConfiguration []string `json:"awaitingConfiguration,omitempty"`
 	// Recovery is nil unless node recovery is about to act.
 	Recovery *advice.Announcement `json:"recovery,omitempty"`
 	// Presets maps the targets of the built-in presets to their presets.
@@ -63,6 +65,21 @@ func NewStatus(header Header, report *v1alpha1.SweepReport, now time.Time) *Stat
 	return s
 }
 
+// AwaitConfiguration notes that the agents on these nodes, if there are any, run with an earlier configuration. What the report
+// says then is no proof of health.
+func (s *Status) AwaitConfiguration(nodes []string) {
+	if len(nodes) == 0 {
+		return
+	}
+	s.AwaitingConfiguration = nodes
+	result := v1alpha1.Result{State: s.Reason, Message: s.Message}
+	if s.Health == v1alpha1.Healthy {
+		result.Message = ""
+	}
+	result.AddMessage(v1alpha1.Pending, "the last change of the ConfigMap is not in effect yet on "+joinNames(nodes))
+	s.Health, s.Reason, s.Message = result.State.Health(), result.State, result.Message
+}
+
 // HasNoTargets reports whether agents are running, but have nothing to clean up.
 func (s *Status) HasNoTargets() bool {
 	return s.Reason != v1alpha1.NoAgents && len(s.Report.Targets) == 0 && len(s.Report.KernelTables) == 0
@@ -84,7 +101,7 @@ func (s *Status) WriteText(out *Buffer) {
 	switch {
 	case s.Reason != v1alpha1.NoAgents:
 		if report.IsAnyAgentPaused() {
-			out.Printf("\n%s\n\n", describePause(report))
+			out.Printf("\n%s\n\n", describePause(report, len(s.AwaitingConfiguration) > 0))
 		}
 		out.Printf("Agents: %s\n", describeAgents(report.Nodes))
 		var tables []string
@@ -123,6 +140,9 @@ func (s *Status) WriteText(out *Buffer) {
 		presentPresets.Insert(preset)
 		if target.Mode == status.Report && len(target.StaleNames) > 0 {
 			target.AddMessage(target.State, "stale nodes: "+joinNames(target.StaleNames))
+			if !report.IsAnyAgentPaused() && len(s.AwaitingConfiguration) == 0 {
+				target.AddMessage(target.State, "to remove their state, add "+target.Name+" to enforce")
+			}
 		}
 		rows = append(rows, []any{
 			target.Name, target.State, target.Live, target.Stale, target.Blocked, target.Unverified, target.Removed,
@@ -153,8 +173,13 @@ func (s *Status) WriteText(out *Buffer) {
 	if len(notInstalled) > 0 {
 		out.Printf("Not installed: %s. For details, use -o wide.\n", joinNames(notInstalled))
 	}
+	s.writeWarnings(out)
 	writeHints(out, s.Hints)
-	if step := advice.HealthStep(report, s.Reason); step != "" {
+	step := advice.HealthStep(report, s.Reason)
+	if len(s.AwaitingConfiguration) > 0 && s.Reason == v1alpha1.Pending {
+		step = advice.AwaitConfigStep
+	}
+	if step != "" {
 		out.Printf("\n")
 		out.fillFrom(0, 0, "Next step: "+step, out.Width)
 	}
@@ -172,12 +197,14 @@ func compareUrgency(a, b v1alpha1.TargetStatus) int {
 }
 
 // describePause claims no more than the agents have confirmed. A missing agent may still run, with its old configuration.
-func describePause(report *v1alpha1.SweepReportStatus) string {
+func describePause(report *v1alpha1.SweepReportStatus, isChanging bool) string {
 	unpaused := slices.DeleteFunc(slices.Sorted(maps.Keys(report.Nodes)), func(node string) bool { return report.Nodes[node].Paused })
 	someRunUnpaused := !report.Paused || slices.ContainsFunc(unpaused, func(node string) bool { return !report.Nodes[node].Missing })
 	switch {
 	case someRunUnpaused || report.Mode == status.Enforce:
 		return "PAUSING: Not all agents are paused, so removals can continue." // a resume looks the same
+	case isChanging:
+		return "PAUSED: Agents remove nothing for now, but their configuration is about to change."
 	case len(unpaused) > 0:
 		return "PAUSED: Agents remove nothing, except perhaps the missing ones on " + joinNames(unpaused) + "."
 	}

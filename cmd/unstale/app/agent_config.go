@@ -1,0 +1,151 @@
+package app
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/internal/phrase"
+	"github.com/unstale/unstale/status"
+)
+
+// agentConfig is the configuration of the agents of one SweepReport.
+type agentConfig struct {
+	report *v1alpha1.SweepReport
+	source string         // the value of --config that selects it; empty if the report does not say
+	cfg    *config.Config // nil if source is empty or cannot be read
+	err    error          // why source cannot be read
+}
+
+// configSourceOf returns the value of --config for the configuration of a report's agents, or "" if the report does not say.
+// Agents can write only the status of a report, and so cannot choose what the CLI reads.
+func configSourceOf(report *v1alpha1.SweepReport) string {
+	source := report.Annotations[v1alpha1.ConfigAnnotation]
+	if _, ok := parseConfigMap(source); !ok {
+		return ""
+	}
+	return source
+}
+
+// readAgentConfigs returns one result for each report. An outdated report counts too, because its agents may only be down.
+func (o *globalOptions) readAgentConfigs(cmd *cobra.Command, reports ...*v1alpha1.SweepReport) (all []*agentConfig) {
+	for _, report := range reports {
+		agents := &agentConfig{report: report, source: configSourceOf(report)}
+		if agents.source != "" {
+			agents.cfg, agents.err = o.readConfig(cmd, agents.source)
+		}
+		all = append(all, agents)
+	}
+	return all
+}
+
+// flag returns the flag that selects the configuration, or words for it if that flag is unknown or would fail.
+func (a *agentConfig) flag() string {
+	if a.cfg == nil {
+		return "their configuration with --config"
+	}
+	return "--config=" + a.source
+}
+
+// ownTargets returns the targets that come from no preset. It is empty if the configuration could not be read.
+func (a *agentConfig) ownTargets() []status.Target {
+	if a.cfg == nil {
+		return nil
+	}
+	return slices.DeleteFunc(a.cfg.StatusTargets(), func(t status.Target) bool { return t.FromPreset })
+}
+
+// describeUnknownTargets returns the warning for targets of these agents that a command does not know.
+func (a *agentConfig) describeUnknownTargets(names []string) string {
+	warning := fmt.Sprintf("the agents have targets that this command does not know (%s); pass %s", phrase.List(names, 3), a.flag())
+	if a.err != nil {
+		warning += ", or fix this error: " + firstLine(a.err)
+	}
+	return warning
+}
+
+// firstLine shortens an error of readConfig for a warning.
+func firstLine(err error) string {
+	line, _, _ := strings.Cut(err.Error(), "\n")
+	return strings.TrimSuffix(line, ":")
+}
+
+// targetsOutsidePresets returns the names of the targets in a report that are not built in.
+func targetsOutsidePresets(report *v1alpha1.SweepReport) (names []string) {
+	for _, target := range report.Status.Targets {
+		if _, isPreset := presetForTarget(target.Name); !isPreset && target.Name != v1alpha1.RecoveryTarget {
+			names = append(names, target.Name)
+		}
+	}
+	return names
+}
+
+// findTargetsOutsideConfig returns a warning if cfg, which is that of --config, lacks targets of the agents whose report it names.
+func (o *targetOptions) findTargetsOutsideConfig(cmd *cobra.Command, cfg *config.Config, reports []*v1alpha1.SweepReport) []string {
+	for _, report := range reports {
+		names := slices.DeleteFunc(targetsOutsidePresets(report), func(name string) bool { return slices.Contains(cfg.TargetNames(), name) })
+		isTheirs := configSourceOf(report) == o.configFile // they have not loaded its last change yet
+		if report.Name == cfg.Report.Name && len(names) > 0 && !isTheirs {
+			return []string{o.readAgentConfigs(cmd, report)[0].describeUnknownTargets(names)}
+		}
+	}
+	return nil
+}
+
+// agentTarget is a target from the agents' configuration that a command without --config has added to the presets.
+type agentTarget struct {
+	target status.Target
+	agents *agentConfig
+	// originals holds the presets' targets that this one replaces, because it is a copy of them.
+	originals []status.Target
+}
+
+// addAgentTargets returns the presets' targets together with the agents' own, and describes the latter by name. A copy of a preset's
+// target replaces it, so that nothing counts twice and the limits of the copy apply. If two releases use one name, the first has it.
+func addAgentTargets(presets []status.Target, configs []*agentConfig) ([]status.Target, map[string]agentTarget) {
+	var own []status.Target
+	added, replaced := map[string]agentTarget{}, map[string]bool{}
+	for _, agents := range configs {
+		for _, target := range agents.ownTargets() {
+			if _, isTaken := added[target.Name]; isTaken {
+				continue
+			}
+			var originals []status.Target
+			for _, preset := range presets {
+				usesBoth := preset.Name != target.Name && slices.Contains(agents.cfg.TargetNames(), preset.Name)
+				if isCopyOf(&target, &preset) && !usesBoth {
+					originals = append(originals, preset)
+					replaced[preset.Name] = true
+				}
+			}
+			own = append(own, target)
+			added[target.Name] = agentTarget{target: target, agents: agents, originals: originals}
+		}
+	}
+	return append(slices.DeleteFunc(slices.Clone(presets), func(t status.Target) bool { return replaced[t.Name] }), own...), added
+}
+
+// limitToPresets returns the part of the targets that a sweep without --config may remove. That is what the presets cover, so that
+// a change of the agents' configuration cannot widen a scheduled sweep.
+func limitToPresets(targets []status.Target, added map[string]agentTarget) (limited []status.Target) {
+	add := func(target status.Target) {
+		if !slices.ContainsFunc(limited, func(t status.Target) bool { return t.Name == target.Name }) {
+			limited = append(limited, target)
+		}
+	}
+	for _, target := range targets {
+		if target.FromPreset {
+			add(target)
+		}
+		for _, preset := range added[target.Name].originals {
+			if common, ok := commonTarget(target, preset); ok {
+				add(common)
+			}
+		}
+	}
+	return limited
+}
