@@ -164,7 +164,9 @@ func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decisi
 			key := itemKey{r.key, it.ID}
 			r.removals.Add(key, removalCount{count: r.recentRemovals(it) + 1, last: now})
 			delete(r.state.candidates, it.ID)
+			r.mu.Lock()
 			delete(r.approved, key) // an approval covers only one removal
+			r.mu.Unlock()
 		case hasOutcome:
 			// The store tried this item, but did not remove it.
 			it.decision = outcome

@@ -296,7 +296,7 @@ type Result struct {
 // reconcileAll reconciles every key once, and forgets the keys that no longer exist, as an agent's controller does.
 func (f *driver) reconcileAll(ctx context.Context) (result Result) {
 	unvisited := maps.Clone(f.reconciler.states)
-	result.Report = f.reconciler.forEachKey(ctx, func(key types.NamespacedName) status.TargetReport {
+	result.Report = f.reconciler.forEachKey(ctx, 1, func(key types.NamespacedName) status.TargetReport {
 		delete(unvisited, key)
 		report, requeueAfter := f.reconciler.Reconcile(ctx, key)
 		if requeueAfter > 0 && (result.RequeueAfter == 0 || requeueAfter < result.RequeueAfter) {

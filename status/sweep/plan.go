@@ -103,7 +103,9 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 		p.Reports = append(p.Reports, retryUnavailable(ctx, attempt))
 	}
 	p.Tally.Add(size, target.Objects != nil)
-	slices.SortStableFunc(overLimit, func(a, b OverLimit) int { return cmp.Compare(b.staleShare, a.staleShare) })
+	slices.SortFunc(overLimit, func(a, b OverLimit) int {
+		return cmp.Or(cmp.Compare(b.staleShare, a.staleShare), cmp.Compare(a.Message, b.Message))
+	})
 	p.OverLimit = append(p.OverLimit, overLimit...)
 	p.targets = append(p.targets, plannedTarget{Target: r.target, items: approved})
 	return nil
@@ -129,6 +131,8 @@ func (r *run) filterApproved(stale []*item) []*item {
 	if !r.onlyApproved {
 		return stale
 	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	var approved []*item
 	for _, it := range stale {
 		hash, ok := r.approved[itemKey{r.key, it.ID}]

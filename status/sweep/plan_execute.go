@@ -151,6 +151,9 @@ func (e *execution) removeApproved(ctx context.Context) {
 		}
 		_ = sleep.For(ctx, e.requeueAfter) // the loop condition handles cancellation
 	}
+	slices.SortStableFunc(e.removed, func(a, b status.ResourceReport) int {
+		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
+	})
 	e.report.Resources = mergeResources(slices.Concat(e.removed, e.report.Resources))
 }
 
@@ -158,8 +161,11 @@ func (e *execution) removeApproved(ctx context.Context) {
 func (e *execution) reconcileAllKeys(ctx context.Context) status.TargetReport {
 	e.opts.BeforePass(ctx)
 	e.requeueAfter = 0
-	return e.forEachKey(ctx, func(key types.NamespacedName) status.TargetReport {
+	var mu sync.Mutex
+	return e.forEachKey(ctx, concurrentKeys, func(key types.NamespacedName) status.TargetReport {
 		report, requeueAfter := e.Reconcile(ctx, key)
+		mu.Lock()
+		defer mu.Unlock()
 		if requeueAfter > 0 {
 			e.requeueAfter = min(requeueAfter, cmp.Or(e.requeueAfter, requeueAfter))
 		}

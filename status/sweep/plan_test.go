@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -20,7 +22,7 @@ import (
 
 // newPlan starts a Tracker that runs until the test ends, and returns a plan for the fixture's target. Execute really
 // sleeps, so the plan uses the real clock and the shortest grace period.
-func (f *fixture) newPlan() *Plan {
+func (f *fixture) newPlan(options ...func(*Plan)) *Plan {
 	f.Helper()
 	f.target.GracePeriod = time.Second
 	client := f.newClient()
@@ -30,6 +32,9 @@ func (f *fixture) newPlan() *Plan {
 	f.stop = wg.Wait // the Tracker stops by itself, because f.Context is canceled before cleanup
 
 	plan := NewPlan(client, f.tracker)
+	for _, apply := range options {
+		apply(plan)
+	}
 	if err := plan.Add(f.Context(), f.target); err != nil {
 		f.Fatal(err)
 	}
@@ -68,6 +73,29 @@ func TestExecuteSkipsUnapprovedItems(t *testing.T) {
 		)
 		f.expectRemaining("live-0", "live-1", "modified", "new", "returned")
 	})
+}
+
+// TestPlanKeepsOnlyWhatItShows sweeps several resources at once, in several batches each. The reports must count the live entries
+// without listing them, unless a node has returned.
+func TestPlanKeepsOnlyWhatItShows(t *testing.T) {
+	const resources, stale = 3 * concurrentKeys, 20
+	entries := "{nodes: [live-0, live-1, returned, " + strings.Join(numbered("gone-%d", stale), ", ") + "]}"
+	f := newFixture(t, liveNodes(2), entries)
+	for _, name := range numbered("widget-%d", resources-1) {
+		f.applyWidget(name, entries)
+	}
+	plan := f.newPlan(func(p *Plan) { p.OmitLive = true })
+	expectEqual(f, "counts of the plan", plan.Reports[0].Counts, v1alpha1.Counts{Live: 2 * resources, Stale: (stale + 1) * resources})
+	expectEqual(f, "live findings of the plan", plan.Reports[0].Count(verdict.Keep), 0)
+
+	f.createNodes("returned")
+	report := must(plan.Execute(f.Context(), ExecuteOptions{BatchSize: stale / 2}))[0]
+	expectEqual(f, "removed", report.Removed(), stale*resources)
+	expectEqual(f, "counts", report.Counts, v1alpha1.Counts{Live: 3 * resources})
+	expectEqual(f, "findings of the node that has returned", report.Count(verdict.Keep), resources)
+	if !slices.IsSortedFunc(report.Resources, func(a, b status.ResourceReport) int { return strings.Compare(a.Name, b.Name) }) {
+		t.Error("the resources are not in order")
+	}
 }
 
 // TestApprovalCoversOneRemoval verifies that Execute does not remove an entry again if it is recreated with the same value.

@@ -67,12 +67,12 @@ type Reconciler struct {
 	removals *lru.Cache
 	// retainedStale and retainedKept count the items that all keys together hold in memory.
 	retainedStale, retainedKept atomic.Int64
-	// onlyApproved is true if the Reconciler executes a Plan, in which case keys must be reconciled one at a time.
+	// onlyApproved is true if the Reconciler executes a Plan.
 	onlyApproved bool
-	approved     approvedItems
 
-	mu     sync.Mutex
-	states map[types.NamespacedName]*keyState // the map is guarded by mu
+	mu       sync.Mutex // guards these maps
+	states   map[types.NamespacedName]*keyState
+	approved approvedItems
 }
 
 // keyState persists between reconciles of one key. It stores nothing for items whose node exists.
