@@ -57,8 +57,8 @@ type Target struct {
 	// as Nodes are removed.
 	Trusted bool `json:"trusted,omitempty"`
 	// ReportOnly marks a target that is never enforced or swept with this configuration, so the state of deleted nodes counts
-	// as blocked. A sweep without `--config` uses the built-in presets instead. ReportOnly is required for the objects and
-	// finalizers of Pods, StatefulSets, Namespaces, PersistentVolumes, PersistentVolumeClaims and VolumeAttachments.
+	// as blocked. ReportOnly is required for the objects and finalizers of Pods, StatefulSets, Namespaces, PersistentVolumes,
+	// PersistentVolumeClaims and VolumeAttachments.
 	ReportOnly bool `json:"reportOnly,omitempty"`
 	// GracePeriod is how long an entry or object must be stale before it is removed, from 1s to 1h. Defaults to the file's
 	// top-level value, or in Go to 1m.
