@@ -107,7 +107,7 @@ var builtInGroups = []string{
 	"admissionregistration.k8s.io", "apiextensions.k8s.io", "apiregistration.k8s.io", "authentication.k8s.io",
 	"authorization.k8s.io", "certificates.k8s.io", "coordination.k8s.io", "custom.metrics.k8s.io", "discovery.k8s.io",
 	"events.k8s.io", "external.metrics.k8s.io", "flowcontrol.apiserver.k8s.io", "internal.apiserver.k8s.io",
-	"metrics.k8s.io", "networking.k8s.io", "node.k8s.io",
+	"lifecycle.k8s.io", "metrics.k8s.io", "networking.k8s.io", "node.k8s.io",
 	"rbac.authorization.k8s.io", "resource.k8s.io", "scheduling.k8s.io", "storage.k8s.io", "storagemigration.k8s.io",
 }
 
@@ -184,8 +184,8 @@ func (c *Client) ResourceForKind(ctx context.Context, apiVersion, kind string) (
 	return APIResource{}, &meta.NoKindMatchError{GroupKind: gv.WithKind(kind).GroupKind(), SearchedVersions: []string{gv.Version}}
 }
 
-// PreferredResources returns every listable resource in its most preferred version, using two requests. failed holds the
-// errors of API groups whose resources are not all known, for example because an aggregated API server is down.
+// PreferredResources returns every resource with the verbs list and get in its most preferred version, using two requests.
+// failed holds the errors of API groups whose resources are not all known, for example because an aggregated API server is down.
 func (c *Client) PreferredResources(ctx context.Context) (resources []APIResource, failed map[string]error, err error) {
 	var groups []apidiscoveryv2.APIGroupDiscovery
 	for _, path := range []string{"/api", "/apis"} {
@@ -210,8 +210,9 @@ func (c *Client) PreferredResources(ctx context.Context) (resources []APIResourc
 				continue
 			}
 			for _, r := range version.Resources {
-				// A resource without a kind is only the parent of subresources.
-				if r.ResponseKind == nil || !slices.Contains(r.Verbs, "list") {
+				// A resource without a kind is only the parent of subresources. One without the verb get holds no
+				// objects: OpenShift's projectrequests answers a list with a Status.
+				if r.ResponseKind == nil || !slices.Contains(r.Verbs, "list") || !slices.Contains(r.Verbs, "get") {
 					continue
 				}
 				if i, ok := seen[r.Resource]; ok {

@@ -64,3 +64,20 @@ func TestPreferredResourcesVerifiesResponse(t *testing.T) {
 		}
 	}
 }
+
+// TestPreferredResourcesNeedGet uses the verbs of OpenShift's projectrequests, whose list is a Status.
+func TestPreferredResourcesNeedGet(t *testing.T) {
+	const body = `{"kind": "APIGroupDiscoveryList", "items": [{"metadata": {"name": "project.openshift.io"}, "versions": [{"version": "v1", "resources": [
+		{"resource": "projectrequests", "responseKind": {"kind": "ProjectRequest"}, "verbs": ["create", "list"]},
+		{"resource": "projects", "responseKind": {"kind": "Project"}, "verbs": ["get", "list"]}]}]}]}`
+	resources, _, err := newFakeClient(t, respond(http.StatusOK, body)).PreferredResources(t.Context())
+	if err != nil || len(resources) == 0 || slices.ContainsFunc(resources, func(r APIResource) bool { return r.Kind != "Project" }) {
+		t.Errorf("got %v, %v, want only projects", resources, err)
+	}
+}
+
+func TestIsCustomGroup(t *testing.T) {
+	for group, want := range map[string]bool{"": false, "apps": false, "lifecycle.k8s.io": false, "gateway.networking.k8s.io": true} {
+		framework.Equal(t, IsCustomGroup(group), want)
+	}
+}

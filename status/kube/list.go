@@ -105,7 +105,7 @@ func streamPage(
 
 // decodePage passes each item to fn and returns the page without its items. It fails unless the input is a complete list.
 func decodePage[T any](decoder *json.Decoder, fn func(*T) error) (*metav1.List, error) {
-	page := &metav1.List{}
+	page, hasItems := &metav1.List{}, false
 	if token, _ := decoder.Token(); token != json.Delim('{') {
 		return nil, errUnexpectedResponse
 	}
@@ -120,7 +120,7 @@ func decodePage[T any](decoder *json.Decoder, fn func(*T) error) (*metav1.List, 
 		case "metadata":
 			err = decoder.Decode(&page.ListMeta)
 		case "items":
-			err = decodeItems(decoder, fn)
+			hasItems, err = true, decodeItems(decoder, fn)
 		default:
 			var ignored json.RawMessage
 			err = decoder.Decode(&ignored)
@@ -133,7 +133,9 @@ func decodePage[T any](decoder *json.Decoder, fn func(*T) error) (*metav1.List, 
 	if _, err := decoder.Token(); err != nil { // the closing brace
 		return nil, fmt.Errorf("truncated response: %w", err)
 	}
-	if !strings.HasSuffix(page.Kind, "List") {
+	// A CRD can choose any listKind, and an aggregated API server can omit empty items.
+	isList := strings.HasSuffix(page.Kind, "List") || (hasItems && page.Kind != "" && page.Kind != "Status")
+	if !isList {
 		return nil, errUnexpectedResponse
 	}
 	return page, nil

@@ -43,6 +43,8 @@ func TestEachAcceptsLists(t *testing.T) {
 	}{
 		{name: "no list metadata", body: `{"kind":"NodeList",` + testItems + `}`, want: []string{"a", "b"}},
 		{name: "kind after items", body: `{` + testItems + `,"metadata":{},"kind":"PartialObjectMetadataList"}`, want: []string{"a", "b"}},
+		{name: "listKind of a CRD", body: `{"kind":"WidgetCollection",` + testItems + `}`, want: []string{"a", "b"}},
+		{name: "no items", body: `{"kind":"NodeList"}`},
 		{name: "null items", body: `{"kind":"PartialObjectMetadataList","items":null}`},
 		// listNodeNames returns ErrStop for the name "stop".
 		{name: "callback stops at the second item", body: strings.Replace(testPage, `"b"`, `"stop"`, 1), want: []string{"a"}},
@@ -65,6 +67,7 @@ func TestEachRejectsInvalidLists(t *testing.T) {
 		"HTML":               `<html>`,
 		"no kind":            `{"items":[]}`,
 		"wrong kind":         `{"kind":"Status","items":[]}`,
+		"one object":         `{"kind":"Node","metadata":{"name":"a"}}`,
 		"items is an object": `{"kind":"NodeList","items":{}}`,
 		"null item":          `{"kind":"NodeList","items":[null]}`,
 		"item without UID":   `{"kind":"NodeList","items":[{"metadata":{"name":"a"}}]}`,
