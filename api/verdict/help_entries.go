@@ -87,7 +87,7 @@ var entryHelp = HelpSection{
 		{
 			Name: "OwnerExists", Verdict: "Keep",
 			Meaning: "The object has an owner reference to something other than its own Node, a DaemonSet or a Namespace.",
-			Advice:  "If the owner is a pod, wait until Kubernetes has deleted it. Otherwise, remove the node through the owner's controller. If the owner never cleans up after nodes, add its kind to `ignoreOwnerKinds`.",
+			Advice:  "If the owner is a pod, wait until Kubernetes has deleted it. Otherwise, remove the node through the owner's controller. If the owner never cleans up after nodes, add its kind to the target's `ignoreOwnerKinds`, with a `labelSelector` such as `app=cache` that matches only the per-node objects.",
 		},
 		{
 			Name: "TooLargeForHistory", Verdict: "Keep",

@@ -51,6 +51,74 @@ func TestListsWithoutExistingNode(t *testing.T) {
 	}
 }
 
+// TestListsThatRepeatNodes verifies which lists with several items for one node are per-node state.
+func TestListsThatRepeatNodes(t *testing.T) {
+	nodes := newNodes(t, "n1", "n2")
+	const ready, synced = `"type": "Ready", "status": "True"`, `"type": "Synced", "status": "False"`
+	for name, tc := range map[string]struct {
+		path  string
+		items []string // each is repeated for n1, n2 and n7, which replace the #
+		extra string   // another item
+		want  bool
+	}{
+		"conditions":                {path: "conditions", items: []string{ready, synced}, want: true},
+		"conditions with messages":  {path: "nodes", items: []string{ready + `, "message": "# is up"`, synced + `, "message": "# lags"`}, want: true},
+		"a condition of one node":   {path: "conditions", items: []string{ready}, extra: `"node": "n1", ` + synced, want: true},
+		"a condition of no node":    {path: "conditions", items: []string{ready, synced}, extra: ready, want: true},
+		"the same devices":          {path: "links", items: []string{`"name": "eth0"`, `"name": "eth1"`}, want: true},
+		"the same checks":           {path: "results", items: []string{`"check": "dns", "state": "ok"`, `"check": "mtu", "state": "ok"`}, want: true},
+		"a condition twice":         {path: "conditions", items: []string{ready, synced}, extra: `"node": "n1", ` + ready},
+		"history of conditions":     {path: "conditionHistory", items: []string{ready, synced}},
+		"conditions of pods":        {path: "conditions", items: []string{ready + `, "podName": "web-#"`, synced + `, "podName": "web-#"`}},
+		"named workloads":           {path: "vms", items: []string{`"name": "a-#", "size": "small"`, `"name": "b-#", "size": "large"`}},
+		"members of a database":     {path: "topology", items: []string{`"id": "a-#", "role": "primary"`, `"id": "b-#", "role": "standby"`}},
+		"tasks in the same phases":  {path: "tasks", items: []string{`"id": "a-#", "phase": "Running"`, `"id": "b-#", "phase": "Pending"`}},
+		"steps that only one took":  {path: "steps", items: []string{`"action": "drain"`}, extra: `"node": "n1", "action": "reboot"`},
+		"types without a condition": {path: "runs", items: []string{`"type": "Drain", "status": "Done"`}, extra: `"node": "n1", "type": "Reboot", "status": "Done"`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			items := []string{"{" + tc.extra + "}"}
+			for _, node := range []string{"n1", "n2", "n7"} {
+				for _, item := range tc.items {
+					items = append(items, strings.ReplaceAll(`{"node": "#", `+item+"}", "#", node))
+				}
+			}
+			var want []locationSummary
+			if tc.want {
+				want = []locationSummary{{Path: "status." + tc.path, NodeField: "node", Existing: 2, Stale: []string{"n7"}, Object: "object-0"}}
+			}
+			framework.Equal(t, scanObjects(t, nodes, testObject{status: `{"` + tc.path + `": [` + strings.Join(items, ",") + "]}"}), want)
+		})
+	}
+}
+
+// TestNamesInConditionTypes has the types of one object's conditions in each string.
+func TestNamesInConditionTypes(t *testing.T) {
+	nodes := newNodes(t, "pool-1", "pool-2")
+	const live = "Ready Ready-pool-1 Ready-pool-2 "
+	for name, tc := range map[string]struct{ objects, want []string }{
+		"prefix":          {[]string{live + "Ready-pool-7 Ready-global"}, []string{"type ^Ready-(.+)$ [pool-7]"}},
+		"suffix":          {[]string{"pool-1/Up pool-2/Up pool-7/Up"}, []string{"type ^(.+)/Up$ [pool-7]"}},
+		"two patterns":    {[]string{live + "Up.pool-1 Up.pool-2 Up.pool-7"}, []string{"type ^Ready-(.+)$ []", `type ^Up\.(.+)$ [pool-7]`}},
+		"the whole type":  {[]string{"pool-1 pool-2 pool-7"}, []string{"type  [pool-7]"}},
+		"another cluster": {[]string{live, "Ready-shop-1"}, []string{"type ^Ready-(.+)$ []"}},
+		"one Node":        {objects: []string{"Ready-pool-1 Ready-step-2"}},
+		"quotes":          {objects: []string{"it's-pool-1 it's-pool-2 it's-pool-7"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var objects []testObject
+			for _, types := range tc.objects {
+				objects = append(objects, testObject{status: `{"conditions": [{"type": "` + strings.Join(strings.Fields(types), `"}, {"type": "`) + `"}]}`})
+			}
+			var got []string
+			for _, l := range scanObjects(t, nodes, objects...) {
+				got = append(got, fmt.Sprintf("%s %s %v", l.NodeField, l.Pattern, l.Stale))
+			}
+			framework.Equal(t, got, tc.want)
+		})
+	}
+}
+
 // TestKeysOfAnnotationsAndLabels has the keys of one object in each string.
 func TestKeysOfAnnotationsAndLabels(t *testing.T) {
 	nodes := newNodes(t, "pool-1", "pool-2")

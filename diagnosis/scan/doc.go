@@ -9,4 +9,6 @@
 //   - extract.go returns the possible node names of one object. object.go lists the ways in which an object names its node.
 //   - tally.go records each name without a Node, together with the reasons why it may be correct.
 //   - query.go has what each command asks of a tally, and the rules that reject a location.
+//
+// For init, survey.go also notes the fields that discovery leaves out, and ownership.go which owners a target can ignore.
 package scan

@@ -32,13 +32,15 @@ type nameList struct {
 	// isVouched is true for a list without an existing Node that still counts as this cluster's, such as a list of failures.
 	// Its name says "node", and another list of the same status names an existing Node.
 	isVouched bool
+	// describesNodes is true for a list that is per-node state even if it names a Node twice.
+	describesNodes bool
 }
 
 // extraction holds the possible node names of one object.
 type extraction struct {
 	own            []ownName
 	entries        []nameList          // the maps and lists of the status
-	patternEntries map[string][]string // by path
+	patternEntries map[string][]string // by path; in the status, they are the types of conditions
 	incomplete     bool                // a value was nested too deeply
 }
 
@@ -61,6 +63,12 @@ func extract(obj *object, nodes *nodeNames) extraction {
 		document.FinalizersPath:  slices.Clone(obj.Metadata.Finalizers),
 		document.AnnotationsPath: slices.Sorted(maps.Keys(obj.Metadata.Annotations)),
 		document.LabelsPath:      slices.Sorted(maps.Keys(obj.Metadata.Labels)),
+	}
+	for _, list := range e.entries {
+		if list.field == conditionTypeField {
+			types := slices.DeleteFunc(slices.Clone(list.names), func(name string) bool { return !conditionType.MatchString(name) })
+			e.patternEntries[list.path] = append(e.patternEntries[list.path], types...)
+		}
 	}
 	for path, entries := range e.patternEntries {
 		e.patternEntries[path] = slices.DeleteFunc(entries, func(entry string) bool {
@@ -132,33 +140,40 @@ func (w *statusWalker) walk(value any, path string, belowData bool) {
 			w.maps = append(w.maps, nameList{place: place{path: path}, names: keys, hasNode: w.nodes.hasNode(keys...)})
 		}
 	case []any:
-		namesByField := map[string][]string{}
-		for _, item := range value {
-			w.collectStrings(item, "", namesByField)
+		items, namesByField := make([]listItem, len(value)), map[string][]string{}
+		for i := range value {
+			items[i] = listItem{}
+			w.collectStrings(value[i], "", items[i])
+			for field, name := range items[i] {
+				namesByField[field] = append(namesByField[field], name)
+			}
 		}
+		fields := slices.Collect(maps.Keys(namesByField))
 		for field, names := range namesByField {
-			w.lists = append(w.lists, nameList{place: place{path: path, field: field}, names: names, hasNode: w.nodes.hasNode(names...)})
+			list := nameList{place: place{path: path, field: field}, names: names, hasNode: w.nodes.hasNode(names...)}
+			list.describesNodes = list.hasNode && w.nodes.describesNodes(path, items, fields, field)
+			w.lists = append(w.lists, list)
 		}
 	}
 }
 
-// collectStrings adds each string in a list item to namesByField, under its dotted path within the item, such as
+// collectStrings adds each string in a list item to item, under its dotted path within the item, such as
 // nodeRef.name. It skips nested lists, and keys that are data.
-func (w *statusWalker) collectStrings(value any, field string, namesByField map[string][]string) {
+func (w *statusWalker) collectStrings(value any, field string, item listItem) {
 	if len(field) > maxPathLength {
 		w.incomplete = true
 		return
 	}
 	switch value := value.(type) {
 	case string:
-		namesByField[field] = append(namesByField[field], value)
+		item[field] = value
 	case map[string]any:
 		if field != "" {
 			field += "."
 		}
 		for key, child := range value {
 			if isFieldName(key) {
-				w.collectStrings(child, field+key, namesByField)
+				w.collectStrings(child, field+key, item)
 			}
 		}
 	}

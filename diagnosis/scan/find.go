@@ -33,8 +33,11 @@ func ReadNodes(ctx context.Context, tracker *liveness.Tracker) (Nodes, error) {
 
 // FindResult is the result of Find.
 type FindResult struct {
+	Resource kube.APIResource
 	// Locations lists the fields that appear to hold node names, sorted by path.
 	Locations []Location
+	// OtherFields lists the remaining fields that name an existing Node, such as spec.nodes[], sorted.
+	OtherFields []string
 	// Complete is false if Find stopped early or skipped deeply nested fields. Locations then describes only what was read.
 	Complete bool
 }
@@ -49,7 +52,7 @@ func Find(ctx context.Context, client *kube.Client, resource kube.APIResource, s
 	if err != nil {
 		return FindResult{}, err
 	}
-	t := newTally(newNodeNames(nodes, tracker), resource, nil)
+	t := newSurvey(newTally(newNodeNames(nodes, tracker), resource, nil))
 	t.reportOnly = ReportOnlyFor(reportOnly, resource)
 	if err := scope.each(ctx, client, resource, t.onlyLabels, t.add); err != nil {
 		return FindResult{}, kube.Explain(err)
@@ -59,9 +62,10 @@ func Find(ctx context.Context, client *kube.Client, resource kube.APIResource, s
 	for i := range locations {
 		if l := &locations[i]; l.needsStorageCheck() {
 			l.StorageRisk, l.StorageCheckFailed = storageRisk(owners(), resource)
+			l.Holds = t.ownerships[l.place].holds()
 		}
 	}
-	return FindResult{Locations: locations, Complete: !t.incomplete}, ctx.Err()
+	return FindResult{Resource: resource, Locations: locations, OtherFields: t.otherFields(locations), Complete: !t.incomplete}, ctx.Err()
 }
 
 var configMaps = corev1.SchemeGroupVersion.WithResource("configmaps")

@@ -16,8 +16,10 @@ import (
 )
 
 const (
-	addTargetURL     = "https://github.com/unstale/unstale/blob/main/docs/concepts/targets.md#add-a-target"
-	objectTargetsURL = "https://github.com/unstale/unstale/blob/main/docs/concepts/targets.md#objects"
+	// TargetsURL is the page that says how to write a target.
+	TargetsURL       = "https://github.com/unstale/unstale/blob/main/docs/concepts/targets.md"
+	addTargetURL     = TargetsURL + "#add-a-target"
+	objectTargetsURL = TargetsURL + "#objects"
 )
 
 // Location describes a field of a resource that holds node names.
@@ -45,8 +47,10 @@ type Location struct {
 	StorageCheckFailed bool
 	// ReportOnly is set if a preset only reports the location.
 	ReportOnly *ReportOnly
-	// Prefix and Suffix surround the node name in each entry. They are set only if InMetadata is true.
+	// Prefix and Suffix surround the node name in each entry. They are set only in the metadata, and for the types of conditions.
 	Prefix, Suffix string
+	// Holds is set only by Find, and only for objects.
+	Holds Holds
 	// Object is set if all entries of PossiblyStale are in a single object.
 	Object types.NamespacedName
 	// Existing is the number of names and aliases of existing Nodes.
@@ -59,6 +63,7 @@ type Location struct {
 	// Entries counts the entries or objects of each name in PossiblyStale.
 	Entries map[string]int
 
+	place  place    // zero for a pattern
 	wanted *finding // of query.node, or nil
 }
 
@@ -73,7 +78,7 @@ func (l *Location) mayLoseData() bool {
 }
 
 // InMetadata reports whether the entries are finalizers, or the keys of annotations or labels.
-func (l *Location) InMetadata() bool { return slices.Contains(patternPaths, l.Path) }
+func (l *Location) InMetadata() bool { return slices.Contains(metadataPaths, l.Path) }
 
 // Pattern returns an anchored regular expression that extracts the node name from an entry, or "" if the location
 // has no prefix or suffix.
@@ -117,6 +122,9 @@ func (l *Location) Describe(resource kube.APIResource) string {
 	if l.Ambiguous { // another location has the same path
 		path += "[]." + l.NodeField
 	}
+	if l.Pattern() != "" && !l.InMetadata() { // so can one with another pattern
+		path += "[" + l.Prefix + "*" + l.Suffix + "]"
+	}
 	switch {
 	case l.Namespace != "":
 		return fmt.Sprintf("%s objects in namespace %s, label %s", resource.Kind, l.Namespace, l.NodeName.Label)
@@ -150,6 +158,10 @@ func (l *Location) manualStep(resource kube.APIResource, name string, spared boo
 		reason = "Helm, Argo CD or Flux manages it"
 	case held:
 		reason = "it has finalizers or an owner"
+		if l.wanted.heldBy == verdict.OwnerExists {
+			alternative = " If the owner never cleans up after nodes, a target with ignoreOwnerKinds and a labelSelector can. " +
+				`See "Add a target": ` + addTargetURL
+		}
 	case spared:
 		reason = "a new target would also cover other entries with this name, such as those of finished objects or of another cluster"
 		if !l.isObject() {

@@ -78,15 +78,9 @@ func existingNames(nodes Nodes, found *stuck.Result) map[string]string {
 	return names
 }
 
-func (s *search) newMatcher() *matcher {
-	m := &matcher{
-		wanted:      s.byName,
-		others:      s.existing,
-		prefixes:    map[string]bool{},
-		items:       map[itemID][]*Item{},
-		targets:     map[string]*status.Target{},
-		includeKept: s.Node != "",
-	}
+// newNameMatcher returns a matcher that supports only find.
+func newNameMatcher(wanted map[string]*Node, others map[string]string) *matcher {
+	m := &matcher{wanted: wanted, others: others, prefixes: map[string]bool{}}
 	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(m.wanted)), maps.Keys(m.others)) {
 		for end := 1; end <= len(name); end++ {
 			if endsWord(name, end) {
@@ -94,6 +88,12 @@ func (s *search) newMatcher() *matcher {
 			}
 		}
 	}
+	return m
+}
+
+func (s *search) newMatcher() *matcher {
+	m := newNameMatcher(s.byName, s.existing)
+	m.items, m.targets, m.includeKept = map[itemID][]*Item{}, map[string]*status.Target{}, s.Node != ""
 	for _, node := range s.result.Nodes {
 		for i, item := range node.Items {
 			for _, resource := range append([]string{item.Resource}, item.copies...) {

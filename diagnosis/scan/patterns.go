@@ -1,22 +1,37 @@
 package scan
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status/document"
 )
 
-// patternPaths lists the paths at which a node's name is only a part of each entry: a finalizer, or the key of an annotation or label.
-var patternPaths = []string{document.FinalizersPath, document.AnnotationsPath, document.LabelsPath}
+// metadataPaths lists the paths at which a node's name is only a part of each entry: a finalizer, or the key of an annotation or label.
+var metadataPaths = []string{document.FinalizersPath, document.AnnotationsPath, document.LabelsPath}
+
+// conditionTypeField is the only field of a list's items that is searched for a part, as in Ready-On-worker-1.
+const conditionTypeField = "type"
+
+// conditionType matches the values of that field that are searched. The length is the limit of metav1.Condition.
+var conditionType = regexp.MustCompile(`^[\w./: -]{1,316}$`)
 
 // affixes holds the text before and after the node name in such an entry.
 type affixes struct{ prefix, suffix string }
 
-// addPatternEntries records the entries that one object has at one of patternPaths.
+// addPatternEntries records the entries that one object has at one of metadataPaths, or the types of its conditions.
 func (t *tally) addPatternEntries(obj *object, path string, entries []string, common reasons) {
+	if t.patternEntries[path] == nil {
+		if len(t.patternEntries) >= maxPlaces {
+			t.incomplete = true
+			return
+		}
+		t.patternEntries[path] = records{}
+	}
 	local := sets.New[affixes]() // those around an existing Node in this object
 	for _, entry := range entries {
 		if around, ok := t.nodes.cutNodeName(entry); ok && len(local) < maxPlaces {
@@ -30,9 +45,19 @@ func (t *tally) addPatternEntries(obj *object, path string, entries []string, co
 		if path == document.FinalizersPath { // it blocks a deletion even if the object has finished, or the other nodes have removed theirs
 			r.reasons &= kept
 		}
-		r.reasons |= evaluated.when(t.evaluations.hasPatternEntry(obj.key(), path, entry))
+		r.reasons |= evaluated.when(t.evaluations.hasPatternEntry(obj.key(), path, entry) || t.evaluations.hasCondition(obj.key(), path, entry))
 		t.addRecord(t.patternEntries[path], r, obj)
 	}
+}
+
+// hasCondition reports whether a target has reached a verdict for the node in a condition's type.
+func (all evaluations) hasCondition(objectName types.NamespacedName, path, conditionType string) bool {
+	return slices.ContainsFunc(all, func(e *evaluation) bool {
+		return slices.ContainsFunc(e.target.Paths, func(p document.EntryPath) bool {
+			id := entryID{object: objectName, path: path, name: document.FirstGroup(p.Pattern, conditionType)}
+			return p.NodeField.String() == conditionTypeField && locationPathOf(p.Path) == path && e.entries.Has(id)
+		})
+	})
 }
 
 // patternLocations returns a location for each pattern of per-node entries at a path. A pattern is the prefix and suffix
@@ -48,10 +73,14 @@ func (t *tally) patternLocations(path string, q query) (locations []Location) {
 	}
 
 	for around, count := range nodeCounts {
-		if count < q.minExisting || len(locations) == maxPlaces {
+		location := Location{Path: path, Prefix: around.prefix, Suffix: around.suffix}
+		isWholeType := !location.InMetadata() && around == affixes{} // that is a place, which has its own rules
+		if count < q.minExisting || isWholeType || len(locations) == maxPlaces {
 			continue
 		}
-		location := Location{Path: path, Prefix: around.prefix, Suffix: around.suffix}
+		if !location.InMetadata() {
+			location.NodeField = conditionTypeField
+		}
 		findings := map[string]*finding{}
 		for entry, f := range entries {
 			name := around.cut(entry)

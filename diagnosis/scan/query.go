@@ -72,7 +72,7 @@ func mayBeUnregisteredMachines(t *tally, p *placeTally, _ query) bool {
 	return t.areMachines(p) && !hasRegistered
 }
 
-// Per-node state has one item for each Node. A list that names a Node twice, in any field, records where workloads run.
+// A list that names a Node twice, in any field, records where workloads run, unless its items are aspects of each node.
 func listsWorkloads(t *tally, p *placeTally, _ query) bool {
 	return p.repeated || t.hasSibling(p, func(other *placeTally) bool { return other.repeated })
 }
@@ -104,12 +104,21 @@ func (t *tally) locations(q query) []Location {
 		}
 	}
 	var locations []Location
-	for _, path := range patternPaths {
-		locations = append(locations, t.patternLocations(path, q)...)
+	for path := range t.patternEntries {
+		// If a field of the same items holds the whole name, a pattern would find them a second time.
+		if !slices.ContainsFunc(passed, func(p *placeTally) bool { return p.source == nil && p.path == path && p.existing > 0 }) {
+			locations = append(locations, t.patternLocations(path, q)...)
+		}
 	}
 	for _, p := range passed {
 		if t.isShared || !slices.ContainsFunc(passed, p.yieldsTo) {
 			locations = append(locations, t.newLocation(p, q))
+		}
+	}
+	for i := range locations {
+		l := &locations[i]
+		if j := slices.IndexFunc(t.reportOnly, func(r ReportOnly) bool { return r.covers(l) }); j >= 0 {
+			l.ReportOnly = &t.reportOnly[j]
 		}
 	}
 	slices.SortFunc(locations, compareLocations)
@@ -126,14 +135,11 @@ func (p *placeTally) yieldsTo(other *placeTally) bool {
 }
 
 func (t *tally) newLocation(p *placeTally, q query) Location {
-	l := Location{Namespace: p.namespace, Path: p.path, NodeField: p.field, NodeName: p.nodeNameSource(), Machines: t.areMachines(p)}
+	l := Location{Namespace: p.namespace, Path: p.path, NodeField: p.field, NodeName: p.nodeNameSource(), Machines: t.areMachines(p), place: p.place}
 	l.NamesVolumes = t.namesVolumes && l.isObject() && !l.Machines
 	l.Ambiguous = t.hasSibling(p, func(other *placeTally) bool {
 		return other.existing > 0 || (other.vouched && !hasOtherNames(t, other, q))
 	})
-	if i := slices.IndexFunc(t.reportOnly, func(r ReportOnly) bool { return r.covers(&l) }); i >= 0 {
-		l.ReportOnly = &t.reportOnly[i]
-	}
 	// Machines get no target, so there is none that would cover the names of other clusters.
 	findings := t.summarize(p.records, q.accepts|otherCluster.when(l.Machines))
 	l.Existing = p.existing

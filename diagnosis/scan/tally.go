@@ -49,7 +49,7 @@ func (r reasons) when(applies bool) reasons {
 	return 0
 }
 
-// record is an occurrence of a name without a Node, or of an entry at one of patternPaths.
+// record is an occurrence of a name without a Node, or of an entry of which a name may be a part.
 type record struct {
 	name    string
 	reasons reasons
@@ -72,7 +72,7 @@ type placeTally struct {
 	isNode     map[string]bool // has each distinct name
 	existing   int             // number of names of existing Nodes
 	dissimilar int             // number of other names that do not resemble a Node's name
-	repeated   bool            // a Node occurs twice in one list
+	repeated   bool            // a Node occurs twice in one list; see nameList.describesNodes
 	vouched    bool            // see nameList.isVouched
 	older      int             // number of objects that predate their Node, less the number of those that do not
 }
@@ -97,14 +97,10 @@ type tally struct {
 }
 
 func newTally(nodes *nodeNames, resource kube.APIResource, evaluations evaluations) *tally {
-	t := &tally{
+	return &tally{
 		traits: traitsOf(resource), nodes: nodes, resource: resource, evaluations: evaluations,
 		places: map[place]*placeTally{}, patternEntries: map[string]records{}, localClusters: sets.New[string](),
 	}
-	for _, path := range patternPaths {
-		t.patternEntries[path] = records{}
-	}
-	return t
 }
 
 // volumeName matches the default name of a dynamically provisioned volume, which ends with the UID of its claim. Unlike a list of
@@ -113,6 +109,14 @@ var volumeName = regexp.MustCompile(`pvc-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{1
 
 // add records one object. It returns kube.ErrStop once a limit is reached.
 func (t *tally) add(raw *json.RawMessage) error {
+	obj, err := t.decode(raw)
+	if err == nil {
+		t.addObject(obj)
+	}
+	return err
+}
+
+func (t *tally) decode(raw *json.RawMessage) (*object, error) {
 	if t.resource.IsCustom() && !t.namesVolumes { // this precedes the limits, because the why command reads beyond them
 		t.namesVolumes = volumeName.Match(*raw)
 	}
@@ -121,15 +125,14 @@ func (t *tally) add(raw *json.RawMessage) error {
 	}
 	if t.bytes > maxBytes || t.size > maxRecords {
 		t.incomplete = true
-		return kube.ErrStop
+		return nil, kube.ErrStop
 	}
 	// A spec or status of another shape is an error, but the other fields are still decoded.
 	var obj object
 	if err := utiljson.Unmarshal(*raw, &obj); err != nil && obj.Metadata.Name == "" {
-		return err
+		return nil, err
 	}
-	t.addObject(&obj)
-	return nil
+	return &obj, nil
 }
 
 func (t *tally) addObject(obj *object) {
@@ -186,7 +189,7 @@ func (t *tally) addEntries(obj *object, list nameList, common reasons) {
 		switch {
 		case !t.addName(p, name):
 		case p.isNode[name]:
-			p.repeated = p.repeated || seen[name]
+			p.repeated = p.repeated || (seen[name] && !list.describesNodes)
 			seen[name] = true
 		default:
 			isEvaluated := t.evaluations.hasEntry(entryID{object: obj.key(), path: p.path, name: name})

@@ -271,3 +271,42 @@ func TestDiscoveryAgreesWithPlan(t *testing.T) {
 	f.enforceInit(crd).expect(t, exitOK, "4 of 7 names")
 	framework.Equal(t, f.run("plan", "-o", "json").decodePlan(t)[0].Counts, v1alpha1.Counts{Live: 4, Unverified: 3})
 }
+
+// TestInitForSeveralResources sweeps an operator's state with one generated file. The Widgets of the second group have an owner.
+func TestInitForSeveralResources(t *testing.T) {
+	f := newFixture(t)
+	parents, children := f.installOwnWidgets(), f.installOwnWidgets()
+	nodes := append([]string{"gone-1"}, f.nodes...)
+	f.applyWidget(parents, "main", "spec: {leader: "+f.nodes[0]+"}\nstatus: {"+
+		"checks: ["+repeatForNodes("{node: NODE, type: Ready, status: 'True'}, {node: NODE, type: Synced, status: 'True'}", ", ", nodes)+"], "+
+		"conditions: [{type: Ready}, "+repeatForNodes("{type: Ready-NODE}, {type: Synced-NODE}", ", ", nodes)+"]}")
+	const owner = "ownerReferences: [{apiVersion: example.com/v1, kind: %s, name: main, uid: u}]"
+	for _, node := range nodes {
+		f.applyWidgetWithMetadata(children, "of-"+node, "labels: {app: cache}, "+fmt.Sprintf(owner, "Pool"), "spec: {nodeName: "+node+"}")
+	}
+	f.applyWidgetWithMetadata(children, "disk", "labels: {app: cache}, "+fmt.Sprintf(owner, "Disk"), "spec: {nodeName: gone-1}")
+	f.expectDiscovered(6)
+
+	name := func(crd apiserver.CRD) string { return crd.GVR().GroupResource().String() }
+	r := runCLI(t, "init", name(parents), name(children), name(parents), "--kubeconfig", f.kubeconfig).expect(t, exitOK,
+		"#   spec.leader\n", "leave out some node names", "\n  labelSelector: app=cache\n", `#   ignoreOwnerKinds: [{group: "example.com", kind: "Disk"}]`)
+	f.config = writeFile(t, strings.Replace(r.stdout, "\nenforce: []\n", "\nenforce: ['*']\ngracePeriod: 1s\n", 1))
+	framework.Equal(t, len(f.run("plan", "-o", "json").decodePlan(t)), 4)
+	f.expectScan(0, 6) // each is now unverified, and none is also discovered
+
+	f.sweep("--node=gone-1").expect(t, exitFailed, "OwnerExists")
+	status := fmt.Sprint(f.getWidget(parents, "main").Object["status"])
+	framework.Equal(t, [2]int{strings.Count(status, "gone-1"), strings.Count(status, f.nodes[0])}, [2]int{0, 4})
+	framework.Equal(t, f.widgetNames(children), "disk of-n0 of-n1")
+}
+
+// TestInitSaysWhatToAddForOwners covers objects that share no label, so that no target may ignore their owner.
+func TestInitSaysWhatToAddForOwners(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installOwnWidgets()
+	for _, node := range append([]string{"gone-1"}, f.nodes...) {
+		f.applyWidgetWithMetadata(crd, "of-"+node, "ownerReferences: [{apiVersion: example.com/v1, kind: Pool, name: a, uid: u}]", "spec: {nodeName: "+node+"}")
+	}
+	f.enforceInit(crd).expect(t, exitOK, "#   ignoreOwnerKinds: [", "#   labelSelector: KEY=VALUE", "Warning: ")
+	f.run("why", "gone-1", "--trusted", "-n", f.namespace).expect(t, exitOK, "ignoreOwnerKinds", "labelSelector")
+}
