@@ -100,6 +100,7 @@ func TestNamesInConditionTypes(t *testing.T) {
 		"prefix":          {[]string{live + "Ready-pool-7 Ready-global"}, []string{"type ^Ready-(.+)$ [pool-7]"}},
 		"suffix":          {[]string{"pool-1/Up pool-2/Up pool-7/Up"}, []string{"type ^(.+)/Up$ [pool-7]"}},
 		"two patterns":    {[]string{live + "Up.pool-1 Up.pool-2 Up.pool-7"}, []string{"type ^Ready-(.+)$ []", `type ^Up\.(.+)$ [pool-7]`}},
+		"no separators":   {[]string{"NodeReady Nodepool-1Ready Nodepool-2Ready Nodepool-17Ready"}, []string{"type ^Node(.+)Ready$ [pool-17]"}},
 		"the whole type":  {[]string{"pool-1 pool-2 pool-7"}, []string{"type  [pool-7]"}},
 		"another cluster": {[]string{live, "Ready-shop-1"}, []string{"type ^Ready-(.+)$ []"}},
 		"one Node":        {objects: []string{"Ready-pool-1 Ready-step-2"}},

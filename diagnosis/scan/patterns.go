@@ -4,6 +4,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
@@ -34,7 +35,7 @@ func (t *tally) addPatternEntries(obj *object, path string, entries []string, co
 	}
 	local := sets.New[affixes]() // those around an existing Node in this object
 	for _, entry := range entries {
-		if around, ok := t.nodes.cutNodeName(entry); ok && len(local) < maxPlaces {
+		if around, ok := t.nodes.cutNodeName(path, entry); ok && len(local) < maxPlaces {
 			local.Insert(around)
 		}
 	}
@@ -66,7 +67,7 @@ func (t *tally) patternLocations(path string, q query) (locations []Location) {
 	entries := t.summarize(t.patternEntries[path], q.accepts)
 	live, nodeCounts := sets.New[string](), map[affixes]int{}
 	for entry := range entries {
-		if around, ok := t.nodes.cutNodeName(entry); ok {
+		if around, ok := t.nodes.cutNodeName(path, entry); ok {
 			live.Insert(entry)
 			nodeCounts[around]++
 		}
@@ -116,7 +117,7 @@ func (a affixes) cut(entry string) string {
 func (t *tally) hasShortenedFinalizers() bool {
 	for r := range t.patternEntries[document.FinalizersPath] {
 		if r.reasons == 0 && document.IsNearQualifiedNameLimit(r.name) {
-			if _, namesNode := t.nodes.cutNodeName(r.name); !namesNode {
+			if _, namesNode := t.nodes.cutNodeName(document.FinalizersPath, r.name); !namesNode {
 				return true
 			}
 		}
@@ -124,17 +125,21 @@ func (t *tally) hasShortenedFinalizers() bool {
 	return false
 }
 
-// cutNodeName finds the longest name of an existing Node that an entry contains between separators, and returns the
-// text around it. ok is false if there is no such name.
-func (n *nodeNames) cutNodeName(entry string) (around affixes, ok bool) {
+// cutNodeName finds the longest name of an existing Node that an entry at a path contains between separators, and returns the
+// text around it. ok is false if there is no such name. The type of a condition needs no separators, as in Nodeworker-1Ready.
+func (n *nodeNames) cutNodeName(path, entry string) (around affixes, ok bool) {
+	isCondition := !slices.Contains(metadataPaths, path)
 	longest := 0
 	for start := range len(entry) {
-		if !startsWord(entry, start) {
+		followsLetter := isCondition && start > 0 && unicode.IsLetter(rune(entry[start-1]))
+		if !startsWord(entry, start) && !followsLetter {
 			continue
 		}
 		// Try only the substrings that are longer than the best match so far.
 		for end := len(entry); end-start > longest; end-- {
-			if endsWord(entry, end) && n.isNode(entry[start:end]) {
+			name := entry[start:end]
+			isEnd := endsWord(entry, end) || (isCondition && unicode.IsUpper(rune(entry[end])))
+			if isEnd && n.isNode(name) && (!followsLetter || hasDigit(name)) { // a word can end with a name such as "red"
 				around = affixes{prefix: entry[:start], suffix: entry[end:]}
 				longest = end - start
 			}
