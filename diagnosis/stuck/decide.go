@@ -49,6 +49,7 @@ func (c *cluster) decide() *Result {
 	markRenamedHosts(machines)
 	c.markControlPlane(machines)
 	c.markOutages()
+	c.markOlderPods()
 	result.ByMissingHostname = c.markSelectedNodes()
 	earlier := c.podsOfEarlierNodes()
 

@@ -38,6 +38,21 @@ func (c *cluster) predatesNode(p *pod) bool {
 	return !p.started.IsZero() && p.started.Before(c.nodes[p.node].created)
 }
 
+// markOlderPods sets Node.OlderPods. A static pod can start before its Node registers. The start time comes from the node's clock,
+// which can be behind, so the times that the API server has set must agree with it.
+func (c *cluster) markOlderPods() {
+	for n, p := range c.unfinishedPods {
+		isStatic := p.mirror || p.controller == nodeKind
+		isOlder := c.predatesNode(p) && p.created.Before(n.created) && p.scheduled.Before(n.created)
+		if isOlder && !isStatic && !p.hostNetwork {
+			n.OlderPods = append(n.OlderPods, "Pod "+p.namespace+"/"+p.name)
+		}
+	}
+	for _, n := range c.nodes {
+		slices.Sort(n.OlderPods)
+	}
+}
+
 // podsWithOtherHostIP finds the pods that the new kubelet has not taken over, because a kubelet updates the hostIP whenever it
 // syncs a pod.
 func (c *cluster) podsWithOtherHostIP() (pods []*pod) {

@@ -82,3 +82,29 @@ func TestPodsOfEarlierNodes(t *testing.T) {
 		})
 	}
 }
+
+func TestOlderPods(t *testing.T) {
+	created := time.Now()
+	before, after := created.Add(-time.Minute), created.Add(time.Minute)
+	for name, tc := range map[string]struct {
+		pod  pod
+		want bool
+	}{
+		"older":                        {pod{created: before, scheduled: before, started: before}, true},
+		"of a DaemonSet":               {pod{created: before, started: before, perNode: true}, true},
+		"waited for an autoscaler":     {pod: pod{created: before, scheduled: after, started: after}},
+		"waited, and a slow clock":     {pod: pod{created: before, scheduled: after, started: before}},
+		"newer, and a slow clock":      {pod: pod{created: after, started: before}},
+		"bound before the Node exists": {pod: pod{created: before}},
+		"mirror":                       {pod: pod{created: before, started: before, mirror: true}},
+		"owned by the Node":            {pod: pod{created: before, started: before, controller: nodeKind}},
+		"hostNetwork":                  {pod: pod{created: before, started: before, hostNetwork: true}},
+		"finished":                     {pod: pod{created: before, started: before, phase: corev1.PodFailed}},
+	} {
+		tc.pod.node = "n"
+		c := cluster{nodes: map[string]*Node{"n": {created: created}}, pods: map[string][]*pod{"n": {&tc.pod}}}
+		if c.markOlderPods(); (len(c.nodes["n"].OlderPods) > 0) != tc.want {
+			t.Errorf("%s: got %v", name, c.nodes["n"].OlderPods)
+		}
+	}
+}

@@ -120,6 +120,7 @@ func (c *cluster) completeFinding(f *storage.Finding) {
 type pod struct {
 	namespace, name, node string
 	phase                 corev1.PodPhase
+	created               time.Time
 	scheduled, started    time.Time
 	deletion              time.Time // the end of the grace period
 	finalizers            []string
@@ -131,12 +132,15 @@ type pod struct {
 	selectedHostname      string           // the only value of the hostname label that suits an unscheduled pod
 	controller            schema.GroupKind // of the controller that would replace the pod
 	perNode               bool             // a DaemonSet's pod or a mirror pod, which would not run elsewhere
+	mirror                bool
 	hostNetwork           bool
 	ip, hostIP            netip.Addr
 }
 
 func newPod(in *corev1.Pod) *pod {
 	p := &pod{namespace: in.Namespace, name: in.Name, node: in.Spec.NodeName, phase: in.Status.Phase, hostNetwork: in.Spec.HostNetwork}
+	p.created = in.CreationTimestamp.Time
+	_, p.mirror = in.Annotations[corev1.MirrorPodAnnotationKey]
 	p.ip, _ = netip.ParseAddr(in.Status.PodIP)
 	p.hostIP, _ = netip.ParseAddr(in.Status.HostIP)
 	if in.Status.StartTime != nil {

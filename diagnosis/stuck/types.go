@@ -148,6 +148,8 @@ type Node struct {
 	OnlyCopies []storage.LocalVolume `json:"-"`
 	// Undrained lists the workload pods that a Terminating Node still runs, as "Pod NAMESPACE/NAME". It is sorted.
 	Undrained []string `json:"-"`
+	// OlderPods lists the pods that started before the Node was created and use its pod network, in the same format.
+	OlderPods []string `json:"-"`
 
 	selected                   bool // its labels are in scope
 	runsAPIServer              bool

@@ -68,6 +68,7 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 	}
 	why := &printer.Why{Scan: o.newOutput(c, "Why", result), Node: node}
 	why.Advice, why.Recovery = adviser.ForLeftovers(result, node), adviser.AnnounceFor(found)
+	why.Advice = append(advice.ForReturnedNode(&found.Node), why.Advice...)
 	if found.State == stuck.Deleted || found.State == stuck.NotFound {
 		// The answer is complete without this, so it does not matter if the user may not read the history.
 		why.RecoveryDeletionTime, _ = undo.LastRecordTime(cmd.Context(), c.client, found.Name, noderecovery.ActionReasons[noderecovery.Prune])

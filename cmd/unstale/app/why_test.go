@@ -1,9 +1,12 @@
 package app
 
 import (
+	"errors"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -116,4 +119,25 @@ func TestWhyNamesTheManualStep(t *testing.T) {
 			framework.Equal(t, f.normalize(strings.Join(commands, "\n")), tc.wantCommand)
 		})
 	}
+}
+
+// TestWhyForReturnedNode registers a Node after its pod has started. The addresses give no evidence, so the scan shows nothing.
+func TestWhyForReturnedNode(t *testing.T) {
+	f := newFixture(t)
+	f.configure("")
+	node := apiserver.Unique("returned")
+	f.applyLabeled("v1", "Pod", "web", "", "spec: {nodeName: "+node+`, containers: [{name: c, image: none}]},
+		status: {phase: Running, startTime: "2020-01-01T00:00:00Z"}`)
+	podCreated := time.Now()
+	apiserver.Eventually(t, "the next second, which is the precision of timestamps", func() error {
+		if time.Now().Unix() == podCreated.Unix() {
+			return errors.New("it has not begun")
+		}
+		return nil
+	})
+	f.createNodes(node)
+
+	f.run("why", node, "-n", f.namespace).expect(t, exitOK, "younger than Pod "+f.namespace+"/web", verdict.ReturnedNodeURL)
+	f.run("why", f.nodes[0], "-n", f.namespace).expect(t, exitOK).expectAbsent(t, verdict.ReturnedNodeURL)
+	f.run("--exit-code", "-o", "wide", "-n", f.namespace).expect(t, exitOK).expectAbsent(t, node)
 }
