@@ -53,6 +53,29 @@ tests:
   - expr: ALERTS
     eval_time: 155m
 
+- name: one of two clusters loses its agents, and is forgotten after six hours
+  interval: 1m
+  input_series:
+  - {series: 'unstale_build_info{cluster="a", instance="old"}', values: 1x30 stale}
+  - {series: 'unstale_build_info{cluster="a", instance="new"}', values: _x31 1x400}
+  - {series: 'unstale_healthy{cluster="a", state="OK"}', values: 1x430}
+  - {series: 'unstale_build_info{cluster="b"}', values: 1x30 stale}
+  - {series: 'unstale_healthy{cluster="b", state="OK"}', values: 1x30 stale}
+  promql_expr_test:
+  - {expr: 'ALERTS{alertstate="firing"}', eval_time: 45m}
+  - expr: &firing max without (alertstate, severity) (ALERTS{alertstate="firing"})
+    eval_time: 47m
+    exp_samples: &onlyB [{labels: '{alertname="UnstaleDown", cluster="b"}', value: 1}]
+  - {expr: *firing, eval_time: 6h, exp_samples: *onlyB}
+  - {expr: ALERTS, eval_time: 7h}
+
+- name: the only cluster loses its agents, and fires one alert
+  interval: 1m
+  input_series:
+  - {series: 'unstale_build_info{cluster="b"}', values: 1x1 stale}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 30m, exp_samples: *onlyB}
+
 # Each cluster has one fault, with all the series that it causes.
 - name: one fault fires one alert
   interval: 1m

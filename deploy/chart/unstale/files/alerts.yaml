@@ -8,8 +8,12 @@
 groups:
 - name: unstale
   rules:
+  # The first term covers one cluster among several. It ends after 6 hours, because that cluster may have been retired.
   - alert: UnstaleDown
-    expr: absent(unstale_build_info)
+    expr: |
+      (group by (cluster) (last_over_time(unstale_build_info{cluster!=""}[6h])) unless on (cluster) unstale_build_info)
+      or on ()
+      absent(unstale_build_info)
     for: 15m
     labels: {severity: warning}
     annotations:
