@@ -366,3 +366,10 @@ func TestKernelPresetTables(t *testing.T) {
 		})
 	})
 }
+
+func TestPresetOnlyLengthensTheGracePeriod(t *testing.T) {
+	for setting, want := range map[string]string{"1s": "5m0s", "30m": "30m0s"} {
+		targets := mustParse(t, "presets: [kserve]\ngracePeriod: "+setting).StatusTargets()
+		framework.Equal(t, targets[len(targets)-1].GracePeriod.String(), want)
+	}
+}

@@ -23,7 +23,9 @@ func (c *Config) StatusTargets() []status.Target {
 	for i := range targets {
 		t := &targets[i]
 		t.Mode = modes[t.Name]
-		t.GracePeriod = cmp.Or(t.GracePeriod, c.GracePeriod.Duration)
+		if t.GracePeriod == 0 || t.FromPreset { // a preset can only lengthen it
+			t.GracePeriod = max(t.GracePeriod, c.GracePeriod.Duration)
+		}
 		t.MaxStale = int(c.MaxStale)
 		t.MaxRemovals = c.MaxRemovals
 	}
