@@ -36,12 +36,12 @@ type Preset struct {
 	// AnyNamespace is true if labels or annotations alone identify the product's objects, and the namespace and names of
 	// a target only limit the permissions of agents. The CLI then ignores both.
 	AnyNamespace bool `json:"anyNamespace"`
+	// DetectionGroups lists the API groups of which any shows that a cluster needs the preset. It defaults to the group of the
+	// first target if that is a custom resource.
+	DetectionGroups []string `json:"detectionGroups"`
 
 	// Name is the name of the file without its extension, as used in Config.Presets.
 	Name string `json:"-"`
-	// DetectionGroup is the API group whose presence shows that a cluster needs the preset, or empty if there is none. It
-	// is the group of the first target if that is a custom resource.
-	DetectionGroup string `json:"-"`
 	// YAML is the preset's configuration, with its comments. It is a valid configuration file.
 	YAML string `json:"-"`
 	// Entries holds the preset's entry targets, with defaults applied.
@@ -93,8 +93,8 @@ func loadPreset(name string) (Preset, bool) {
 		panic(fmt.Sprintf("invalid preset %s:\n%v", name, err))
 	}
 	preset.Entries, preset.Objects, preset.Kernel = cfg.Entries, cfg.Objects, cfg.Kernel
-	if targets := cfg.StatusTargets(); len(targets) > 0 && kube.IsCustomGroup(targets[0].Resource.Group) {
-		preset.DetectionGroup = targets[0].Resource.Group
+	if targets := cfg.StatusTargets(); preset.DetectionGroups == nil && len(targets) > 0 && kube.IsCustomGroup(targets[0].Resource.Group) {
+		preset.DetectionGroups = []string{targets[0].Resource.Group}
 	}
 	return preset, true
 }

@@ -27,8 +27,8 @@ func chartFiles() (map[string][]byte, error) {
 
 // chartPreset is a preset as the chart's templates see it, with defaults applied to its targets.
 type chartPreset struct {
-	// Group is the API group whose presence enables the preset by default. If empty, users must enable the preset.
-	Group   string          `json:"group,omitempty"`
+	// Groups lists the API groups of which any enables the preset by default. If empty, users must enable the preset.
+	Groups  []string        `json:"groups,omitempty"`
 	Entries []status.Target `json:"entries,omitempty"`
 	Objects []status.Target `json:"objects,omitempty"`
 	// Tables names the preset's kernel tables. BPF is set if any of them is a BPF map.
@@ -39,7 +39,7 @@ type chartPreset struct {
 func chartPresets() map[string]chartPreset {
 	presets := map[string]chartPreset{}
 	for _, source := range config.Presets() {
-		preset := chartPreset{Group: source.DetectionGroup, Entries: source.Entries, Objects: source.Objects}
+		preset := chartPreset{Groups: source.DetectionGroups, Entries: source.Entries, Objects: source.Objects}
 		if source.Kernel != nil {
 			preset.Tables = source.Kernel.IPSetAndMapNames()
 			preset.BPF = len(source.Kernel.BPFMaps) > 0

@@ -1,7 +1,10 @@
 summary: Connections of released pod IPs in the BPF map of the AWS network policy agent.
-impact: A pod that reuses an IP passes NetworkPolicies if it also reuses the ports of a connection of the previous pod.
+impact: >-
+  Before v1.3.7, a pod that reuses an IP passes NetworkPolicies if it also reuses the ports of a connection of the
+  previous pod.
 upstream: >-
-  Cleans up. By default, the agent removes the connections that the kernel no longer tracks only every five minutes.
+  Fixed. Since v1.3.7, a connection applies only to the network interface of its own pod, and by default the agent removes
+  those that the kernel no longer tracks every five minutes.
 ---
 # Written by the AWS network policy agent on each node.
 #

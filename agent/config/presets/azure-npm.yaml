@@ -5,7 +5,8 @@ upstream: >-
   update.
 ---
 # Written by NPM on each node. On Windows, its sets are SetPolicies of the Host Networking Service, which the built-in
-# target hns-sets covers. That target only reports unless enforce names it too.
+# target hns-sets covers. That target only reports unless enforce names it too. AKS ended support for NPM on Windows on
+# September 30, 2026.
 #
 # Checked against Azure/azure-container-networking@cbd7560 (2026-08-20).
 apiVersion: unstale.dev/v1alpha1

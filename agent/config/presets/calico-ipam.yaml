@@ -10,6 +10,7 @@ manualStep: >-
   `calicoctl ipam show --show-borrowed` lists the block, other nodes use it, so leave it. Otherwise, look for leaked
   addresses with `calicoctl ipam check`, whose documentation explains how to release them. Do not delete the
   BlockAffinity, because the block can stay reserved, and the scan would no longer show it.
+detectionGroups: [crd.projectcalico.org, projectcalico.org]
 ---
 # Written by Calico on each node.
 #

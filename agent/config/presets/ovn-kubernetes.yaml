@@ -10,6 +10,7 @@ upstream: >-
 manualStep: >-
   Check that ovnkube-cluster-manager runs, and read its log for errors about $OBJECT. It removes the messages of deleted
   nodes by itself.
+detectionGroups: [k8s.ovn.org] # other network plugins also install policy.networking.k8s.io
 ---
 # Written by ovnkube-controller on each node. Entries are named after zones, which are not always nodes, so without
 # agents, `unstale sweep` requires --node or --trusted.

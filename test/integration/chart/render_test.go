@@ -941,6 +941,10 @@ func TestPresetDetection(t *testing.T) {
 	}{
 		{name: "no CRDs"},
 		{name: "detected", apiVersions: []string{nfdAPI, nfdAPI + "/NodeFeature"}, want: []string{"nfd"}},
+		{name: "Calico", apiVersions: []string{"crd.projectcalico.org/v1", "policy.networking.k8s.io/v1alpha2"}, want: []string{"calico-ipam"}},
+		{name: "Calico's v3 CRDs", apiVersions: []string{"projectcalico.org/v3"}, want: []string{"calico-ipam"}},
+		{name: "both groups of Calico", apiVersions: []string{"crd.projectcalico.org/v1", "projectcalico.org/v3"}, want: []string{"calico-ipam"}},
+		{name: "OVN-Kubernetes", apiVersions: []string{"k8s.ovn.org/v1"}, want: []string{"ovn-kubernetes"}},
 		{name: "explicitly empty", values: "config: {presets: []}", apiVersions: []string{nfdAPI}, want: nil},
 		{name: "explicit list", values: "config: {presets: [aws-network-policy]}", apiVersions: []string{nfdAPI}, want: []string{"aws-network-policy"}},
 	}

@@ -7,7 +7,8 @@ azure-npm:
   tables:
   - npm-pods
 bpfman:
-  group: bpfman.io
+  groups:
+  - bpfman.io
   objects:
   - name: bpfman-cluster-application-states
     nodeName:
@@ -28,7 +29,9 @@ bpfman:
       version: v1alpha1
     trusted: true
 calico-ipam:
-  group: crd.projectcalico.org
+  groups:
+  - crd.projectcalico.org
+  - projectcalico.org
   objects:
   - name: calico-block-affinities
     nodeName:
@@ -106,9 +109,11 @@ falco-operator:
       resource: configs
       version: v1alpha1
     trusted: true
-  group: artifact.falcosecurity.dev
+  groups:
+  - artifact.falcosecurity.dev
 frr-k8s:
-  group: frrk8s.metallb.io
+  groups:
+  - frrk8s.metallb.io
   objects:
   - name: frr-node-states
     nodeName:
@@ -119,7 +124,8 @@ frr-k8s:
       version: v1beta1
     trusted: true
 k0s:
-  group: autopilot.k0sproject.io
+  groups:
+  - autopilot.k0sproject.io
   objects:
   - matchAnnotations:
       autopilot.k0sproject.io/mode: controller+worker
@@ -144,7 +150,8 @@ kruise:
       resource: persistentpodstates
       version: v1alpha1
     trusted: true
-  group: apps.kruise.io
+  groups:
+  - apps.kruise.io
 kserve:
   entries:
   - name: kserve-model-caches
@@ -163,9 +170,11 @@ kserve:
       resource: localmodelnamespacecaches
       version: v1alpha1
     trusted: true
-  group: serving.kserve.io
+  groups:
+  - serving.kserve.io
   objects:
-  - name: kserve-model-nodes
+  - gracePeriod: 5m0s
+    name: kserve-model-nodes
     nodeName:
       name: {}
     resource:
@@ -195,7 +204,8 @@ kubernetes:
       version: v1
     trusted: true
 kubescape:
-  group: hostdata.kubescape.cloud
+  groups:
+  - hostdata.kubescape.cloud
   objects:
   - name: kubescape-cloudproviderinfos
     nodeName:
@@ -296,7 +306,8 @@ kured:
       resource: daemonsets
       version: v1
 longhorn:
-  group: longhorn.io
+  groups:
+  - longhorn.io
   objects:
   - name: longhorn-nodes
     nodeName:
@@ -308,7 +319,8 @@ longhorn:
       version: v1beta2
     trusted: true
 metallb:
-  group: metallb.io
+  groups:
+  - metallb.io
   objects:
   - name: metallb-configuration-states
     nodeName:
@@ -329,7 +341,8 @@ nfd:
       resource: nodefeaturegroups
       version: v1alpha1
     trusted: true
-  group: nfd.k8s-sigs.io
+  groups:
+  - nfd.k8s-sigs.io
   objects:
   - name: nfd-features
     nodeName:
@@ -387,7 +400,8 @@ nodewright:
       resource: nodewrights
       version: v1alpha1
     trusted: true
-  group: skyhook.nvidia.com
+  groups:
+  - skyhook.nvidia.com
 nri-plugins:
   entries:
   - name: nri-topology-aware
@@ -414,7 +428,8 @@ nri-plugins:
       resource: templatepolicies
       version: v1alpha1
     trusted: true
-  group: config.nri
+  groups:
+  - config.nri
   objects:
   - name: node-resource-topologies
     nodeName:
@@ -510,9 +525,11 @@ ovn-kubernetes:
       group: k8s.ovn.org
       resource: adminpolicybasedexternalroutes
       version: v1
-  group: policy.networking.k8s.io
+  groups:
+  - k8s.ovn.org
 piraeus:
-  group: piraeus.io
+  groups:
+  - piraeus.io
   objects:
   - name: piraeus-satellites
     nodeName:
@@ -552,7 +569,8 @@ scylla-operator:
       resource: nodeconfigs
       version: v1alpha1
     trusted: true
-  group: scylla.scylladb.com
+  groups:
+  - scylla.scylladb.com
 security-profiles-operator:
   entries:
   - name: spo-seccomp-profiles
@@ -591,9 +609,11 @@ security-profiles-operator:
       resource: apparmorprofiles
       version: v1
     trusted: true
-  group: security-profiles-operator.x-k8s.io
+  groups:
+  - security-profiles-operator.x-k8s.io
 sriov:
-  group: sriovnetwork.openshift.io
+  groups:
+  - sriovnetwork.openshift.io
   objects:
   - keepIfAnnotated: sriovnetwork.openshift.io/keep-state-until
     name: sriov-node-states
@@ -606,7 +626,8 @@ sriov:
       version: v1
     trusted: true
 trident:
-  group: trident.netapp.io
+  groups:
+  - trident.netapp.io
   objects:
   - name: trident-nodes
     nodeName:
@@ -630,7 +651,8 @@ trivy-operator:
       version: v1
     trusted: true
 volcano:
-  group: nodeinfo.volcano.sh
+  groups:
+  - nodeinfo.volcano.sh
   objects:
   - name: volcano-numatopologies
     nodeName:

@@ -76,14 +76,16 @@ failed node, which looks the least loaded.
 {{- if regexMatch `^(127\.|localhost:|\[::1\]|$)` . }}true{{ end -}}
 {{- end -}}
 
-{{/* unstale.detectedPresets returns a JSON list of the presets whose API group the cluster serves. */}}
+{{/* unstale.detectedPresets returns a JSON list of the presets of which the cluster serves an API group. */}}
 {{- define "unstale.detectedPresets" -}}
 {{- $detected := list -}}
 {{- $apiVersions := printf " %s" (join " " .Capabilities.APIVersions) -}}
 {{- range $name, $preset := .Files.Get "files/presets.yaml" | fromYaml -}}
-{{- if and $preset.group (contains (printf " %s/" $preset.group) $apiVersions) }}{{ $detected = append $detected $name }}{{ end -}}
+{{- range $preset.groups -}}
+{{- if contains (printf " %s/" .) $apiVersions }}{{ $detected = append $detected $name }}{{ end -}}
 {{- end -}}
-{{- $detected | toJson -}}
+{{- end -}}
+{{- $detected | uniq | toJson -}}
 {{- end -}}
 
 {{/* unstale.presetsFlag returns the Helm flag that sets config.presets to the detected presets. */}}
