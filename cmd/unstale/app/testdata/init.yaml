@@ -12,8 +12,10 @@
 #   unstale sweep --config FILE --trusted
 #
 # Only for unattended use: copy the targets into the Helm chart's config value,
-# and list their names in enforce. Add "trusted: true" to a target only if all
-# its names are this cluster's nodes, and no entry is needed once its node is gone.
+# review what the agents report, and then add these names to enforce:
+#   volumesets-status
+# Add "trusted: true" to a target only if all its names are this cluster's nodes,
+# and no entry is needed once its node is gone.
 #
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
