@@ -71,8 +71,9 @@ func TestListsThatRepeatNodes(t *testing.T) {
 		"history of conditions":     {path: "conditionHistory", items: []string{ready, synced}},
 		"conditions of pods":        {path: "conditions", items: []string{ready + `, "podName": "web-#"`, synced + `, "podName": "web-#"`}},
 		"named workloads":           {path: "vms", items: []string{`"name": "a-#", "size": "small"`, `"name": "b-#", "size": "large"`}},
-		"members of a database":     {path: "topology", items: []string{`"id": "a-#", "role": "primary"`, `"id": "b-#", "role": "standby"`}},
-		"tasks in the same phases":  {path: "tasks", items: []string{`"id": "a-#", "phase": "Running"`, `"id": "b-#", "phase": "Pending"`}},
+		"members of a database":     {path: "topology", items: []string{`"dns": "a-#", "role": "primary"`, `"dns": "b-#", "role": "standby"`}},
+		"members with an ID":        {path: "topology", items: []string{`"id": "a-#", "type": "primary"`, `"id": "b-#", "type": "standby"`}},
+		"tasks in the same phases":  {path: "tasks", items: []string{`"task": "a-#", "phase": "Running"`, `"task": "b-#", "phase": "Pending"`}},
 		"steps that only one took":  {path: "steps", items: []string{`"action": "drain"`}, extra: `"node": "n1", "action": "reboot"`},
 		"types without a condition": {path: "runs", items: []string{`"type": "Drain", "status": "Done"`}, extra: `"node": "n1", "type": "Reboot", "status": "Done"`},
 	} {

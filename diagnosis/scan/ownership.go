@@ -97,8 +97,9 @@ func (o *ownership) add(obj *object, node string) {
 var ownerKind = regexp.MustCompile(`^[A-Z][A-Za-z0-9-]*$`)
 
 // holds picks the owners that a target can ignore. One that has objects on a single node may stand for that node, as a pod or
-// a machine does, and takes them along. One with several objects on a node places workloads.
-func (o *ownership) holds() Holds {
+// a machine does, and takes them along. One with several objects on a node places workloads. So may one whose objects learn their
+// node only later, in the status. path is that of the location.
+func (o *ownership) holds(path string) Holds {
 	all, spansNodes, excluded := sets.New[metav1.GroupKind](), sets.New[metav1.GroupKind](), sets.New[metav1.GroupKind]()
 	ownerNames := sets.New[string]()
 	for id, d := range o.owners {
@@ -109,7 +110,7 @@ func (o *ownership) holds() Holds {
 		}
 		isValid := ownerKind.MatchString(id.kind.Kind) && (id.kind.Group == "" || len(validation.IsDNS1123Subdomain(id.kind.Group)) == 0)
 		isNodeOrPod := id.kind.Group == "" && (id.kind.Kind == "Node" || id.kind.Kind == "Pod")
-		if d.count > len(d.nodes) || !isValid || isNodeOrPod {
+		if d.count > len(d.nodes) || !isValid || isNodeOrPod || IsRegisteredNodeField(path) {
 			excluded.Insert(id.kind)
 		}
 	}

@@ -1,6 +1,7 @@
 package scan
 
 import (
+	"cmp"
 	"maps"
 	"regexp"
 	"slices"
@@ -32,10 +33,10 @@ func (n *nodeNames) describesNodes(path string, items []listItem, fields []strin
 		return true // a node can lack some of the conditions
 	}
 
-	// An item with a name of its own is a thing that has been placed on the node.
+	// An item with a name or an ID of its own is a thing that has been placed on the node.
 	names := sets.New[string]()
 	for _, item := range items {
-		names.Insert(item["name"])
+		names.Insert(cmp.Or(item["name"], item["id"]))
 	}
 	if len(names) == len(items) {
 		return false

@@ -68,7 +68,9 @@ func TestHolds(t *testing.T) {
 					"ownerReferences": [{"apiVersion": "v1", "kind": %q, "name": %q}]}, "spec": {"nodeName": %q}}`, strings.Join(labels, ","), kind, owner, words[0]))
 			}
 			s := surveyObjects(t, objects...)
-			h := s.ownerships[s.locations(initQuery)[0].place].holds()
+			l := s.locations(initQuery)[0]
+			h := s.ownerships[l.place].holds(l.Path)
+			framework.Equal(t, s.ownerships[l.place].holds(statusNodeNamePath).Parents, nil)
 			if len(h.Parents)+len(h.OtherOwners) == 0 {
 				h.Selector = "" // it is not used
 			}
