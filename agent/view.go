@@ -166,7 +166,7 @@ func (a *Agent) targets() []server.Target {
 		}
 		targets = append(targets, server.Target{
 			TargetReport: status.TargetReport{Target: name, Kind: kernel.Kind, Result: v1alpha1.Result{Mode: cfg.modes[name]}},
-			GracePeriod:  gracePeriod,
+			GracePeriod:  metav1.Duration(gracePeriod),
 		})
 		owners[name] = []string{a.opts.Node} // every agent owns the tables of its node
 	}

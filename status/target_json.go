@@ -9,13 +9,15 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/utils/ptr"
 	kjson "sigs.k8s.io/json"
+
+	"github.com/unstale/unstale/internal/duration"
 )
 
 // targetJSON shadows the fields of a Target whose Go types lack a suitable JSON form.
 type targetJSON struct {
 	targetFields
 	Resource    metav1.GroupVersionResource `json:"resource"`
-	GracePeriod *metav1.Duration            `json:"gracePeriod,omitempty"`
+	GracePeriod *duration.Duration          `json:"gracePeriod,omitempty"`
 }
 
 // targetFields is a Target without its methods.
@@ -25,7 +27,7 @@ type targetFields Target
 func (t Target) MarshalJSON() ([]byte, error) {
 	out := targetJSON{targetFields: targetFields(t), Resource: metav1.GroupVersionResource(t.Resource)}
 	if t.GracePeriod != 0 {
-		out.GracePeriod = &metav1.Duration{Duration: t.GracePeriod}
+		out.GracePeriod = &duration.Duration{Duration: t.GracePeriod}
 	}
 	return json.Marshal(out)
 }
@@ -45,7 +47,7 @@ func (t *Target) UnmarshalJSON(data []byte) error {
 
 	*t = Target(in.targetFields)
 	t.Resource = schema.GroupVersionResource(in.Resource)
-	t.GracePeriod = ptr.Deref(in.GracePeriod, metav1.Duration{}).Duration
+	t.GracePeriod = ptr.Deref(in.GracePeriod, duration.Duration{}).Duration
 	return nil
 }
 

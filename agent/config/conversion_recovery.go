@@ -3,12 +3,12 @@ package config
 import (
 	"fmt"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/tools/clientcmd"
 	"k8s.io/utils/ptr"
 
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/internal/duration"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -18,10 +18,10 @@ func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
 	taint, prune := c.NodeRecovery.Taint, c.NodeRecovery.Prune
 	opts := noderecovery.Options{
 		Policy: noderecovery.Policy{
-			TaintAfter:          ptr.Deref(taint.After, metav1.Duration{}).Duration,
+			TaintAfter:          ptr.Deref(taint.After, duration.Duration{}).Duration,
 			ConfirmByLabel:      c.NodeRecovery.Confirm == ConfirmLabel,
 			TaintSelector:       taint.NodeSelector,
-			PruneAfter:          ptr.Deref(prune.After, metav1.Duration{}).Duration,
+			PruneAfter:          ptr.Deref(prune.After, duration.Duration{}).Duration,
 			Label:               c.NodeRecovery.Label,
 			MinReadyEtcdMembers: prune.MinReadyEtcdMembers,
 			MaxUnhealthy:        int(c.NodeRecovery.MaxUnhealthy),

@@ -120,7 +120,7 @@ var valueTypes = []struct {
 	description string
 }{
 	{"text", "a string; quote numbers and words such as true, yes or off"},
-	{"1s", "a duration of at least 1s, such as 90s or 5m"},
+	{"1s", "a duration of at least 1s, such as 90s, 5m or 2d"},
 	{"1%", "a whole percentage such as 40%"},
 	{true, "true or false"},
 	{1, "an integer within the range of the field"},

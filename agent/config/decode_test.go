@@ -26,7 +26,7 @@ func TestDecodeErrors(t *testing.T) {
 			wantErr: "Paused: Forbidden: unknown field",
 		},
 		{
-			name:    "field of metav1.Duration",
+			name:    "field of the Go type of a duration",
 			body:    "gracePeriod: {Duration: 5}",
 			wantErr: "gracePeriod: Invalid value",
 		},

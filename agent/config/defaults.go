@@ -1,12 +1,12 @@
 package config
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/internal/duration"
 	"github.com/unstale/unstale/status"
 )
 
@@ -17,22 +17,27 @@ const RemovableLabel = "unstale.dev/removable"
 // annotations before the IPs appear in the pod's status.
 var DefaultPodIPAnnotations = []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"}
 
+// These ports avoid those from 9808 upward, which CSI drivers take on the host network, and leave room to move the gossip port up.
+const (
+	defaultDebugPort   = 7950
+	defaultMetricsPort = 7951
+)
+
 func defaultConfig() *Config {
 	return &Config{
-		SweepInterval: metav1.Duration{Duration: 5 * time.Minute},
-		GracePeriod:   metav1.Duration{Duration: status.DefaultGracePeriod},
+		SweepInterval: duration.Duration{Duration: 5 * time.Minute},
+		GracePeriod:   duration.Duration{Duration: status.DefaultGracePeriod},
 		MaxStale:      status.DefaultMaxStale,
 		MaxRemovals:   status.DefaultMaxRemovals,
 		Report:        SweepReportReference{Name: v1alpha1.DefaultReportName},
 		Gossip:        Gossip{Port: 7947}, // memberlist's default, 7946, conflicts with Docker Swarm
-		// The ports avoid those from 9808 upward, which CSI drivers take on the host network, and leave room to move the gossip port up.
-		HTTP: HTTP{DebugAddress: "127.0.0.1:7950", MetricsAddress: "127.0.0.1:7951"},
+		HTTP:          HTTP{DebugAddress: fmt.Sprint("127.0.0.1:", defaultDebugPort), MetricsAddress: fmt.Sprint("127.0.0.1:", defaultMetricsPort)},
 	}
 }
 
 func defaultKernel() *Kernel {
 	return &Kernel{
-		GracePeriod: metav1.Duration{Duration: 10 * time.Second},
+		GracePeriod: duration.Duration{Duration: 10 * time.Second},
 		StateDir:    "/var/lib/unstale",
 		Conntrack:   Conntrack{Enabled: true},
 		HNS:         HNS{Enabled: true, ACLPrefix: "azure-acl-"},

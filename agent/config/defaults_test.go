@@ -5,10 +5,9 @@ import (
 	"testing"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-
 	"github.com/unstale/unstale/dataplane/bpfmap"
 	"github.com/unstale/unstale/dataplane/ipset"
+	"github.com/unstale/unstale/internal/duration"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -17,8 +16,8 @@ func TestTopLevelDefaults(t *testing.T) {
 		APIVersion:    "unstale.dev/v1alpha1",
 		Kind:          "AgentConfiguration",
 		presetTargets: map[string][]string{},
-		SweepInterval: metav1.Duration{Duration: 5 * time.Minute},
-		GracePeriod:   metav1.Duration{Duration: time.Minute},
+		SweepInterval: duration.Duration{Duration: 5 * time.Minute},
+		GracePeriod:   duration.Duration{Duration: time.Minute},
 		MaxStale:      50,
 		MaxRemovals:   50,
 		Report:        SweepReportReference{Name: "unstale"},
@@ -35,7 +34,7 @@ kernel:
   bpfMaps: [{name: b, pinPath: /x, ipFields: [{size: 4}], writer: PerSandbox, scope: Node}]
 `)
 	framework.Equal(t, cfg.Kernel, &Kernel{
-		GracePeriod:      metav1.Duration{Duration: 10 * time.Second},
+		GracePeriod:      duration.Duration{Duration: 10 * time.Second},
 		StateDir:         "/var/lib/unstale",
 		PodIPAnnotations: []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"},
 		IPSets: []IPSet{{

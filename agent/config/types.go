@@ -5,9 +5,9 @@ import (
 	"strconv"
 	"strings"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/unstale/unstale/internal/duration"
 	"github.com/unstale/unstale/status"
 )
 
@@ -33,9 +33,9 @@ type Config struct {
 	// while the file is invalid.
 	Paused bool `json:"paused,omitempty"`
 	// SweepInterval is the period between sweeps of a target, from 1s to 24h. Defaults to 5m.
-	SweepInterval metav1.Duration `json:"sweepInterval"`
+	SweepInterval duration.Duration `json:"sweepInterval"`
 	// GracePeriod is how long an entry or object must be stale before it is removed, from 1s to 1h. Defaults to 1m.
-	GracePeriod metav1.Duration `json:"gracePeriod"`
+	GracePeriod duration.Duration `json:"gracePeriod"`
 	// MaxStale is the share of a resource's nodes, or of a target's objects, that can be stale before agents wait for an hour.
 	// At least five must be stale. Agents also wait if they see the number of Nodes drop by as much within an hour. It ranges
 	// from 1% to 100%, and defaults to 50%.

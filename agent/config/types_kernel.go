@@ -1,17 +1,16 @@
 package config
 
 import (
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-
 	"github.com/unstale/unstale/dataplane/bpfmap"
 	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/internal/duration"
 )
 
 // Kernel configures the cleanup of kernel tables that hold pod IPs.
 type Kernel struct {
 	// GracePeriod is the time from the release of an IP to the removal of its entries, from 1s to 1h. Defaults to 10s.
-	GracePeriod metav1.Duration `json:"gracePeriod"`
+	GracePeriod duration.Duration `json:"gracePeriod"`
 	// StateDir is the absolute path of the directory that keeps the journal across restarts. Defaults to
 	// /var/lib/unstale.
 	StateDir string `json:"stateDir"`

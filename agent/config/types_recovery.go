@@ -1,8 +1,7 @@
 package config
 
 import (
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-
+	"github.com/unstale/unstale/internal/duration"
 	"github.com/unstale/unstale/status/document"
 )
 
@@ -32,7 +31,7 @@ type NodeRecovery struct {
 type TaintPolicy struct {
 	// After is how long the Node's Ready condition must be Unknown. Its Lease must also be idle for a minute, so any
 	// shorter value acts as 1m. If unset, no Node is tainted.
-	After *metav1.Duration `json:"after,omitempty"`
+	After *duration.Duration `json:"after,omitempty"`
 	// NodeSelector limits tainting to Nodes with these labels, and `{}` selects all Nodes. Defaults to the opt-in
 	// label.
 	NodeSelector map[string]string `json:"nodeSelector,omitzero"`
@@ -54,7 +53,7 @@ const (
 type PrunePolicy struct {
 	// After is how long the Node's Ready condition must be Unknown, longer than taint.after. Any value below a minute
 	// acts as 1m. If unset, no Node is deleted.
-	After *metav1.Duration `json:"after,omitempty"`
+	After *duration.Duration `json:"after,omitempty"`
 	// MinReadyEtcdMembers is how many Nodes with the etcd role must be Ready before any Node is deleted. It
 	// defaults to 3, so set 0 if no Node has that role.
 	MinReadyEtcdMembers int `json:"minReadyEtcdMembers"`

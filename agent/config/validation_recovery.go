@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
+	"github.com/unstale/unstale/internal/duration"
 	"github.com/unstale/unstale/status"
 )
 
@@ -42,7 +42,7 @@ func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.Err
 	return allErrs
 }
 
-func validateConditionDuration(d *metav1.Duration, fldPath *field.Path) field.ErrorList {
+func validateConditionDuration(d *duration.Duration, fldPath *field.Path) field.ErrorList {
 	if d != nil && d.Duration < time.Second {
 		return field.ErrorList{field.Invalid(fldPath, d, "must be at least 1s")}
 	}

@@ -191,7 +191,7 @@ func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, nested s
 	switch name {
 	case "status.Flag", "metav1.GroupKind":
 		return "object", ""
-	case "metav1.Duration", "time.Duration":
+	case "duration.Duration", "time.Duration":
 		return "duration", ""
 	case "config.Percent":
 		return "percentage", ""

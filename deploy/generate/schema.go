@@ -7,11 +7,11 @@ import (
 	"strings"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	apischema "k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/internal/duration"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 )
@@ -177,9 +177,8 @@ func schemaForType(t reflect.Type) schema {
 		return enumSchema(values...)
 	}
 	switch t {
-	case reflect.TypeFor[metav1.Duration](), reflect.TypeFor[time.Duration]():
-		// The syntax of time.ParseDuration, without negative durations.
-		return schema{"type": "string", "pattern": `^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$`}
+	case reflect.TypeFor[duration.Duration](), reflect.TypeFor[time.Duration]():
+		return schema{"type": "string", "pattern": duration.Pattern}
 	case reflect.TypeFor[config.Percent]():
 		return schema{"type": "string", "pattern": `^[0-9]+%$`}
 	case reflect.TypeFor[document.FieldPath](), reflect.TypeFor[regexp.Regexp]():
