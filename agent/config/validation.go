@@ -65,7 +65,7 @@ func validateGossip(gossip *Gossip, fldPath *field.Path) field.ErrorList {
 	}
 	for i, peer := range gossip.Peers {
 		peerPath := fldPath.Child("peers").Index(i)
-		allErrs = append(allErrs, validateHostPort(peer, 1, peerPath)...)
+		allErrs = append(allErrs, validateHostPort(peer, 1, gossip.Port, peerPath)...)
 		if strings.HasPrefix(peer, ":") {
 			allErrs = append(allErrs, field.Invalid(peerPath, peer, "must include a host"))
 		}
@@ -84,11 +84,11 @@ func validateGossip(gossip *Gossip, fldPath *field.Path) field.ErrorList {
 func validateHTTP(http *HTTP, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
 	if http.DebugAddress != "" {
-		allErrs = append(allErrs, validateHostPort(http.DebugAddress, 0, fldPath.Child("debugAddress"))...)
+		allErrs = append(allErrs, validateHostPort(http.DebugAddress, 0, defaultDebugPort, fldPath.Child("debugAddress"))...)
 	}
 
 	if http.MetricsAddress != "" {
-		allErrs = append(allErrs, validateHostPort(http.MetricsAddress, 0, fldPath.Child("metricsAddress"))...)
+		allErrs = append(allErrs, validateHostPort(http.MetricsAddress, 0, defaultMetricsPort, fldPath.Child("metricsAddress"))...)
 		// With port 0, each listener gets its own free port.
 		if http.MetricsAddress == http.DebugAddress && !strings.HasSuffix(http.MetricsAddress, ":0") {
 			const detail = "must differ from debugAddress"
@@ -109,13 +109,14 @@ func validateHTTP(http *HTTP, fldPath *field.Path) field.ErrorList {
 
 // validateHostPort checks that address has the form host:port, with a port of at least minPort. The host may be an IP,
 // a DNS name, or empty.
-func validateHostPort(address string, minPort uint64, fldPath *field.Path) field.ErrorList {
+func validateHostPort(address string, minPort uint64, examplePort int, fldPath *field.Path) field.ErrorList {
 	host, portText, splitErr := net.SplitHostPort(address)
 	port, portErr := strconv.ParseUint(portText, 10, 32) // unlike Atoi, ParseUint rejects a sign
 	_, ipErr := netip.ParseAddr(host)
 	switch {
 	case splitErr != nil || portErr != nil:
-		return field.ErrorList{field.Invalid(fldPath, address, "must be host:port, such as 192.0.2.1:7950 or [2001:db8::1]:7950")}
+		detail := fmt.Sprintf(`must be host:port, such as "192.0.2.1:%d" or "[2001:db8::1]:%[1]d"`, examplePort)
+		return field.ErrorList{field.Invalid(fldPath, address, detail)}
 	case port < minPort || port > maxPort:
 		return field.ErrorList{field.Invalid(fldPath, address, fmt.Sprintf("port must be between %d and %d", minPort, maxPort))}
 	case host != "" && ipErr != nil && len(validation.IsDNS1123Subdomain(strings.ToLower(host))) > 0:

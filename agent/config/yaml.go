@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"strings"
 
 	yamlv3 "go.yaml.in/yaml/v3"
 	"sigs.k8s.io/yaml"
@@ -24,7 +25,7 @@ func yamlToJSON(data []byte) ([]byte, error) {
 	var first, second yamlv3.Node
 	err := decoder.Decode(&first)
 	if err != nil && !errors.Is(err, io.EOF) { // an empty file is converted to null
-		return nil, err
+		return nil, explainSyntaxError(err)
 	}
 
 	// The input must end after the first document.
@@ -33,7 +34,7 @@ func yamlToJSON(data []byte) ([]byte, error) {
 		return nil, fmt.Errorf("line %d: the file must contain a single YAML document", second.Line)
 	}
 	if !errors.Is(err, io.EOF) {
-		return nil, err
+		return nil, explainSyntaxError(err)
 	}
 
 	if err := checkYAMLNode(&first); err != nil {
@@ -42,14 +43,44 @@ func yamlToJSON(data []byte) ([]byte, error) {
 	return yaml.YAMLToJSONStrict(data)
 }
 
+// syntaxRemedies has the usual causes of the parser's errors, which describe only its own state. The first match applies.
+var syntaxRemedies = []struct{ message, remedy string }{
+	{"alphabetic or numeric character", `quote a value that starts with * or &, as in ["*"]`},
+	{"unknown anchor", "quote a value that starts with *"},
+	{"cannot start any token", "indent with spaces instead of tabs, and quote a value that starts with @, % or `"},
+	{"tab character", "indent with spaces instead of tabs"},
+	{"mapping values are not allowed", "check the indentation, put a space after the colon of each key, and quote a value that contains a colon"},
+	{"could not find expected ':'", "put a colon and a space after each key, and a space after the dash of each list item"},
+	{"block sequence entries are not allowed", "start each list item on a line of its own"},
+	{"expected key", "check the indentation from this line on, and quote a value that starts with a bracket, a brace or a quote"},
+	{"expected '-' indicator", "indent all items of this list alike, and start each with a dash and a space"},
+	{"expected ',' or", "close each bracket and brace, separate the items with commas, and quote a value that contains any of []{},?"},
+	{"expected node content", "close each bracket and brace, and quote a value that starts with punctuation"},
+	{"unexpected end of stream", "close the quote"},
+	{"unknown escape character", "put a value with backslashes, such as a pattern, in single quotes"},
+	{"hexdecimal number", "put a value with backslashes, such as a path, in single quotes"},
+	{"expected comment or line break", "quote a value that starts with | or >"},
+	{"UTF-8", "save the file as UTF-8"},
+	{"control characters", "save the file as UTF-8, without the color codes of a terminal"},
+}
+
+func explainSyntaxError(err error) error {
+	for _, known := range syntaxRemedies {
+		if strings.Contains(err.Error(), known.message) {
+			return fmt.Errorf("%w; %s", err, known.remedy)
+		}
+	}
+	return err
+}
+
 // checkYAMLNode returns an error if node or one of its descendants uses an anchor, a tag, a merge key, or a key that is
 // not a string. Rejecting anchors also rules out aliases.
 func checkYAMLNode(node *yamlv3.Node) error {
 	switch {
 	case node.Anchor != "":
-		return fmt.Errorf("line %d: YAML anchors and aliases are not supported", node.Line)
+		return fmt.Errorf("line %d: YAML anchors and aliases are not supported; quote a value that starts with &", node.Line)
 	case node.Style&yamlv3.TaggedStyle != 0:
-		return fmt.Errorf("line %d: YAML tags are not supported", node.Line)
+		return fmt.Errorf("line %d: YAML tags are not supported; quote a value that starts with !", node.Line)
 	case node.ShortTag() == "!!merge":
 		return fmt.Errorf("line %d: YAML merge keys are not supported", node.Line)
 	}

@@ -82,3 +82,44 @@ nodeRecovery: {taint: {nodeSelector: {"on": "yes"}}}
 		})
 	}
 }
+
+// TestErrorsNameTheRemedy has the ordinary slips in a file.
+func TestErrorsNameTheRemedy(t *testing.T) {
+	for body, want := range map[string]string{
+		"enforce: [*]":                       `as in ["*"]`,
+		"enforce:\n- *":                      `as in ["*"]`,
+		"enforce: [*nfd]":                    "quote a value that starts with *",
+		"report:\n\tname: x":                 "spaces instead of tabs",
+		"report:\n  name: x\n\tother: y":     "spaces instead of tabs",
+		"paused: true\n  gracePeriod: 1m":    "check the indentation",
+		"report:\n    name: x\n  other: y":   "check the indentation",
+		"paused:true\ngracePeriod: 1m":       "a space after each key",
+		"presets: - nfd":                     "a line of its own",
+		"presets:\n  - nfd\n  name: x":       "start each with a dash",
+		"presets: [nfd\npaused: true":        "close each bracket",
+		"report: {name: 'x}":                 "close the quote",
+		`entries: [{pattern: "\d+"}]`:        "single quotes",
+		`gossip: {keyFile: "C:\Users\x"}`:    "single quotes",
+		"objects:\n- labelSelector: !shared": "quote a value that starts with !",
+		"# caf\xe9\n":                        "save the file as UTF-8",
+		"paused: \x1b[0mtrue":                "color codes",
+		"gracePeriod: 2 days":                "such as 90s, 5m or 2d",
+		"gossip: {peers: [a]}":               `such as "192.0.2.1:7947"`,
+		"gossip: {port: 8000, peers: [a]}":   `such as "192.0.2.1:8000"`,
+		"http: {metricsAddress: a}":          `such as "192.0.2.1:7951"`,
+	} {
+		if _, err := Parse([]byte(header + body)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want %q", body, err, want)
+		}
+	}
+}
+
+func TestDurationsInDays(t *testing.T) {
+	inDays := mustParse(t, "sweepInterval: 1d\nkernel: {gracePeriod: 0d1m}\nnodeRecovery: {taint: {after: 1d12h}, prune: {after: 1w}}\n"+
+		minimalEntryTarget+"  gracePeriod: 0d1h")
+	inHours := mustParse(t, "sweepInterval: 24h\nkernel: {gracePeriod: 1m}\nnodeRecovery: {taint: {after: 36h}, prune: {after: 168h}}\n"+
+		minimalEntryTarget+"  gracePeriod: 1h")
+	if inDays.Hash() != inHours.Hash() {
+		t.Errorf("got %+v, want %+v", inDays, inHours)
+	}
+}
