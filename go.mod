@@ -14,7 +14,7 @@ require (
 	github.com/hashicorp/memberlist v0.7.0 // gossip
 	github.com/prometheus/client_golang v1.25.0 // metrics
 	github.com/prometheus/client_model v0.6.3 // reads a counter for the status page
-	github.com/prometheus/common v0.72.1 // durations in days, for undo --since
+	github.com/prometheus/common v0.72.1 // durations in days
 	github.com/spf13/cobra v1.10.2 // CLI
 	github.com/spf13/pflag v1.1.0
 	github.com/vishvananda/netlink v1.3.1 // the netlink socket for ipsets and conntrack, and the host's links, addresses and routes
@@ -24,7 +24,7 @@ require (
 	golang.org/x/sync v0.25.0
 	golang.org/x/sys v0.51.0
 	golang.org/x/term v0.49.0 // terminal detection
-	golang.org/x/text v0.45.0 // reads undo records in UTF-16
+	golang.org/x/text v0.45.0 // reads files in UTF-16
 	golang.org/x/time v0.16.0 // rate limits
 	google.golang.org/grpc v1.86.0 // CRI client; the build tag grpcnotrace saves 7 MB
 	google.golang.org/protobuf v1.36.12 // skips the unused fields of pods and Nodes

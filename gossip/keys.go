@@ -9,14 +9,16 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/internal/sleep"
+	"github.com/unstale/unstale/internal/textfile"
 )
 
 const (
@@ -24,6 +26,8 @@ const (
 	keySize = sha256.Size
 	// minKeyLength is the minimum length of a key line. Even in hex, 32 random characters hold 128 bits.
 	minKeyLength = 32
+	// maxKeyFileMiB is the size limit of a Secret.
+	maxKeyFileMiB = 1
 	// keyPollInterval is how often the key file is read. A watch would have to follow the symlinks of a Secret
 	// volume, and busy nodes run out of inotify instances.
 	keyPollInterval = 5 * time.Second
@@ -43,7 +47,7 @@ func GenerateKey() string {
 // and lines starting with # are ignored.
 //
 // The file must have at least one token. Each token must be unique, have at least minKeyLength characters, and contain
-// no whitespace. Errors never contain key material.
+// neither whitespace nor invisible characters. Errors never contain key material.
 func ParseKeys(data []byte) (Keys, error) {
 	var keys Keys
 	lineNumber := 0
@@ -54,6 +58,11 @@ func ParseKeys(data []byte) (Keys, error) {
 			continue
 		}
 
+		// Such a key would look like that of the other agents, but differ from it.
+		if strings.ContainsFunc(line, func(r rune) bool { return r == utf8.RuneError || (!unicode.IsPrint(r) && r != '\t') }) {
+			return Keys{}, fmt.Errorf("line %d: key contains an invisible character, such as a byte order mark, or has an unknown encoding; "+
+				"remove that character, and save the file as UTF-8", lineNumber)
+		}
 		if len(line) < minKeyLength {
 			return Keys{}, fmt.Errorf("line %d: %d characters, a key requires at least %d; generate one with unstale keygen",
 				lineNumber, len(line), minKeyLength)
@@ -91,9 +100,9 @@ func CheckKeys(file string, insecure bool) error {
 	return err
 }
 
-// LoadKeys reads the key file at path.
+// LoadKeys reads the key file at path, which is UTF-8, or UTF-16 with a byte order mark.
 func LoadKeys(path string) (Keys, error) {
-	data, err := os.ReadFile(path)
+	data, err := textfile.ReadFile(path, maxKeyFileMiB)
 	if err != nil {
 		return Keys{}, fmt.Errorf("read the gossip keys: %w", err)
 	}

@@ -3,18 +3,17 @@ package config
 import (
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"unicode"
+
+	"github.com/unstale/unstale/internal/textfile"
 )
 
 const (
-	// maxFileSize is the size limit of a ConfigMap, in bytes. It keeps a wrong path, such as /dev/zero, from exhausting
-	// memory.
-	maxFileSize = 1 << 20
+	// maxFileMiB is the size limit of a ConfigMap.
+	maxFileMiB = 1
 	// maxErrorLines and maxErrorLineLength limit an error message, which quotes the file and is written to the log. A line
 	// has room for the names of all presets and their targets.
 	maxErrorLines      = 100
@@ -32,18 +31,9 @@ func Load(path string) (*Config, error) {
 
 // ReadFile returns the content of a configuration file, which must not exceed 1 MiB.
 func ReadFile(path string) ([]byte, error) {
-	file, err := os.Open(path)
+	data, err := textfile.ReadFile(path, maxFileMiB)
 	if err != nil {
 		return nil, fmt.Errorf("read configuration file: %w", err)
-	}
-	defer file.Close()
-
-	data, err := io.ReadAll(io.LimitReader(file, maxFileSize+1))
-	if err != nil {
-		return nil, fmt.Errorf("read configuration file: %w", err)
-	}
-	if len(data) > maxFileSize {
-		return nil, fmt.Errorf("read configuration file: %s is larger than %d bytes", path, maxFileSize)
 	}
 	return data, nil
 }
@@ -60,6 +50,9 @@ func ParseFile(path string, data []byte) (*Config, error) {
 // Parse decodes a YAML or JSON configuration, applies defaults, validates it, and adds the targets of its presets. The
 // error has one line for each field that cannot be decoded or, if all can, for each invalid field.
 func Parse(data []byte) (*Config, error) {
+	if len(data) > maxFileMiB<<20 {
+		return nil, fmt.Errorf("the configuration is larger than %d MiB", maxFileMiB)
+	}
 	cfg, errs, err := decode(data)
 	if err != nil {
 		return nil, joinErrorLines(strings.Split(err.Error(), "\n"))

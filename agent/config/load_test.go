@@ -211,7 +211,7 @@ func padWithComment(text string, size int) string {
 }
 
 func TestLoadFileOfMaximumSize(t *testing.T) {
-	cfg, err := Load(writeTempFile(t, padWithComment(header+"gracePeriod: 30s\n", maxFileSize)))
+	cfg, err := Load(writeTempFile(t, padWithComment(header+"gracePeriod: 30s\n", maxFileMiB<<20)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -227,8 +227,8 @@ func TestLoadErrors(t *testing.T) {
 		{name: "directory", path: t.TempDir(), wantErr: "read configuration file"},
 		{
 			name:    "file too large",
-			path:    writeTempFile(t, padWithComment(header, maxFileSize+1)),
-			wantErr: "larger than 1048576 bytes",
+			path:    writeTempFile(t, padWithComment(header, maxFileMiB<<20+1)),
+			wantErr: "larger than 1 MiB",
 		},
 		{name: "invalid field", path: writeTempFile(t, header+"gracePeriod: 0s"), wantErr: "\ngracePeriod: Invalid value"},
 	} {
