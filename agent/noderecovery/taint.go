@@ -51,6 +51,20 @@ func patchNode(ctx context.Context, c *kube.Client, n *NodeView, op document.Ope
 	return c.Patch(ctx, nodeRef(n.Name), "", types.JSONPatchType, document.Encode(ops))
 }
 
+// ListTainted returns the names of the Nodes that have unstale's taint.
+func ListTainted(ctx context.Context, client *kube.Client) (names []string, err error) {
+	nodes, err := listNodes(ctx, client)
+	if err != nil {
+		return nil, err
+	}
+	for _, node := range nodes {
+		if node.hasOwnTaint() {
+			names = append(names, node.Name)
+		}
+	}
+	return names, nil
+}
+
 // UntaintAll removes unstale's taint from all Nodes, whatever their conditions are. It returns the names of the Nodes
 // that it untainted. It continues after a failure, and returns the joined errors.
 func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, err error) {

@@ -12,11 +12,22 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 )
 
+// stdinDescription names standard input in messages.
+const stdinDescription = "standard input"
+
+type dryRunOption struct{ dryRun string }
+
+func (d *dryRunOption) addDryRunFlag(cmd *cobra.Command) {
+	addEnumFlag(cmd, &d.dryRun, "dry-run", "", "If client, only print the plan", "none", "client").NoOptDefVal = "client"
+}
+
+func (d *dryRunOption) isDryRun() bool { return d.dryRun != "none" }
+
 // writeOptions holds the flags of the commands that show a plan and then write to the cluster.
 type writeOptions struct {
 	output printer.Format
 	yes    bool
-	dryRun string
+	dryRunOption
 	// stdoutReserved is true if standard output receives undo records, so that all other output must go elsewhere.
 	stdoutReserved bool
 	// terminal, if set, is read for the confirmation, because standard input has the undo records.
@@ -26,10 +37,8 @@ type writeOptions struct {
 func (w *writeOptions) addFlags(cmd *cobra.Command, extraFormats ...printer.Format) {
 	addOutputFlag(cmd, &w.output, extraFormats...)
 	cmd.Flags().BoolVarP(&w.yes, "yes", "y", false, "Print the plan, but do not ask for confirmation")
-	addEnumFlag(cmd, &w.dryRun, "dry-run", "", "If client, only print the plan", "none", "client").NoOptDefVal = "client"
+	w.addDryRunFlag(cmd)
 }
-
-func (w *writeOptions) isDryRun() bool { return w.dryRun != "none" }
 
 func (w *writeOptions) promptInput(cmd *cobra.Command) io.Reader {
 	if w.terminal != nil {

@@ -9,7 +9,8 @@ import (
 )
 
 func newUntaintCommand(o *globalOptions) *cobra.Command {
-	return &cobra.Command{
+	var flags dryRunOption
+	cmd := &cobra.Command{
 		Use:   "untaint",
 		Short: "Remove the taint of node recovery from all Nodes",
 		Long: `Remove the taint node.kubernetes.io/out-of-service=unstale from all Nodes,
@@ -30,10 +31,14 @@ Node could not be updated.`,
 				return err
 			}
 
+			untaint, suffix := noderecovery.UntaintAll, ""
+			if flags.isDryRun() {
+				untaint, suffix = noderecovery.ListTainted, " (dry run)"
+			}
 			// Some Nodes may have been updated even if there is an error, so list them first.
-			untainted, err := noderecovery.UntaintAll(cmd.Context(), client)
+			untainted, err := untaint(cmd.Context(), client)
 			for _, name := range untainted {
-				fmt.Fprintf(cmd.OutOrStdout(), "node/%s untainted\n", name)
+				fmt.Fprintf(cmd.OutOrStdout(), "node/%s untainted%s\n", name, suffix)
 			}
 			if err == nil && len(untainted) == 0 {
 				fmt.Fprintln(cmd.OutOrStdout(), "no Node has the taint")
@@ -41,4 +46,6 @@ Node could not be updated.`,
 			return err
 		},
 	}
+	flags.addDryRunFlag(cmd)
+	return cmd
 }

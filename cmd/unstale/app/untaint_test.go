@@ -32,6 +32,8 @@ func TestUntaint(t *testing.T) {
 	untaint().expect(t, exitOK, "no Node has the taint")
 
 	f.taintUnknownNode()
+	runCLI(t, "untaint", "--dry-run", "--kubeconfig", f.kubeconfig).expect(t, exitOK, "node/"+f.unknownNode+" untainted (dry run)")
+	f.expectNoWrites()
 	untaint().expect(t, exitOK, "node/"+f.unknownNode+" untainted")
 	node := string(f.server.GetJSON(t, "/api/v1/nodes/"+f.unknownNode))
 	if strings.Contains(node, "out-of-service") || !strings.Contains(node, `"key":"unrelated"`) {
