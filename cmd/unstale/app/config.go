@@ -14,8 +14,7 @@ import (
 
 const (
 	configMapPrefix = "configmap:"
-	// configMapKey is the key of the configuration in the chart's ConfigMap.
-	configMapKey    = "unstale.yaml"
+	configMapKey    = config.ConfigMapKey
 	configFlagUsage = "A configuration `file`, or configmap:NAMESPACE/NAME for that of the agents"
 )
 
