@@ -67,6 +67,7 @@ type Client struct {
 	timeout      time.Duration
 	fieldManager string // if empty, the API server derives it from the user agent
 	dryRun       bool
+	unthrottled  bool
 }
 
 // NewClient returns a Client for config. It sends no requests. Unless config has a RateLimiter, the client is limited
@@ -145,6 +146,9 @@ func (c *Client) newRequest(method string, ref Ref) (*rest.Request, error) {
 	}
 	if c.dryRun {
 		req.Param("dryRun", metav1.DryRunAll)
+	}
+	if c.unthrottled {
+		req.Throttle(nil)
 	}
 	return req, nil
 }
@@ -256,6 +260,13 @@ func (c *Client) WithDryRun() *Client {
 	return &clone
 }
 
+// WithoutRateLimit returns a client for a caller that limits its concurrent requests instead. Dynamic and Metadata keep the limit.
+func (c *Client) WithoutRateLimit() *Client {
+	clone := *c
+	clone.unthrottled = true
+	return &clone
+}
+
 // CreateRaw creates an object in a collection from its JSON, and returns the server's copy. It makes one attempt.
 func (c *Client) CreateRaw(ctx context.Context, collection Ref, obj []byte) ([]byte, error) {
 	req, err := c.newRequest(http.MethodPost, collection)
@@ -300,6 +311,15 @@ func (c *Client) Review(ctx context.Context, resource schema.GroupVersionResourc
 func (c *Client) Patch(ctx context.Context, ref Ref, subresource string, patchType types.PatchType, patch []byte) error {
 	_, err := c.patch(ctx, ref, subresource, patchType, patch)
 	return err
+}
+
+// PatchVersion is like Patch, but also returns the resourceVersion of the patched object, or "" if the response has none.
+func (c *Client) PatchVersion(ctx context.Context, ref Ref, subresource string, patchType types.PatchType, patch []byte) (string, error) {
+	body, err := c.patch(ctx, ref, subresource, patchType, patch)
+	if obj, decodeErr := DecodeMetadata(body); err == nil && decodeErr == nil {
+		return obj.ResourceVersion, nil
+	}
+	return "", err
 }
 
 // patch also returns the JSON of the patched object's metadata.

@@ -11,6 +11,7 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/util/retry"
@@ -71,6 +72,10 @@ func isIncomplete(c *Change, obj *unstructured.Unstructured) bool {
 	return obj.GetAnnotations()[restoringAnnotation] == string(c.Object.UID)
 }
 
+func hasContent(obj, manifest *unstructured.Unstructured) bool {
+	return equality.Semantic.DeepEqual(withoutGeneratedFields(obj).Object, manifest.Object)
+}
+
 // newManifest returns the object to create for the latest record.
 func (c *Change) newManifest() *unstructured.Unstructured {
 	obj, _ := decodeObject(c.sources[0].Manifest) // the record was validated
@@ -90,7 +95,7 @@ func planObject(ctx context.Context, client *kube.Client, c *Change) error {
 	case isIncomplete(c, current):
 		c.Manifest = mustMarshal(want.Object)
 		c.addNote("an interrupted restoration is completed")
-	case current.GetUID() == c.Object.UID, equality.Semantic.DeepEqual(withoutGeneratedFields(current).Object, want.Object):
+	case current.GetUID() == c.Object.UID, hasContent(current, want):
 		c.State = Unchanged
 	default:
 		return errObjectConflict
@@ -98,30 +103,41 @@ func planObject(ctx context.Context, client *kube.Client, c *Change) error {
 	return nil
 }
 
-// restoreObject creates the object with a new UID, and then restores its status, which a create request ignores. The
-// object carries restoringAnnotation until the last step, so that another run can resume after a failure.
+// restoreObject creates the object with a new UID, and then restores its status, which a create request ignores. An object with a
+// status carries restoringAnnotation until the last step, so that another run can resume after a failure.
 func restoreObject(ctx context.Context, client *kube.Client, c *Change) error {
 	obj := c.newManifest()
-	annotations := obj.GetAnnotations()
-	if annotations == nil {
-		annotations = map[string]string{}
+	savedStatus := obj.Object["status"]
+	if savedStatus != nil {
+		obj.SetAnnotations(labels.Merge(obj.GetAnnotations(), labels.Set{restoringAnnotation: string(c.Object.UID)}))
 	}
-	annotations[restoringAnnotation] = string(c.Object.UID)
-	obj.SetAnnotations(annotations)
 
 	collection := kube.Ref{Resource: c.Object.Ref().Resource, Namespace: c.Object.Namespace}
-	_, err := client.CreateRaw(ctx, collection, mustMarshal(obj.Object))
-	if kube.IsAmbiguous(err) && client.Get(ctx, c.Object.Ref(), &unstructured.Unstructured{}) == nil {
-		err = nil // only the response was lost
-	}
-	if err != nil && !apierrors.IsAlreadyExists(err) { // patchIncomplete checks who created an existing object
-		return err
+	created, createErr := client.CreateRaw(ctx, collection, mustMarshal(obj.Object))
+	var current *unstructured.Unstructured
+	switch {
+	case createErr == nil && savedStatus == nil:
+		return nil
+	case createErr == nil:
+		var err error
+		if current, err = decodeObject(created); err != nil {
+			return fmt.Errorf("the object was created, but its status was not restored: %w", err)
+		}
+	case kube.IsAmbiguous(createErr), apierrors.IsAlreadyExists(createErr):
+		current = &unstructured.Unstructured{}
+		if client.Get(ctx, c.Object.Ref(), current) != nil {
+			return createErr
+		}
+		if savedStatus == nil && !isIncomplete(c, current) && hasContent(current, obj) {
+			return nil // only the response was lost
+		}
+	default:
+		return createErr
 	}
 
 	// If a controller has written a status, another run could not do better, so the restoration is finished anyway.
 	var statusConflict error
-	err = patchIncomplete(ctx, client, c, "status", func(current *unstructured.Unstructured) []document.Operation {
-		savedStatus := obj.Object["status"]
+	err := patchIncomplete(ctx, client, c, current, "status", func(current *unstructured.Unstructured) []document.Operation {
 		if savedStatus == nil || equality.Semantic.DeepEqual(savedStatus, current.Object["status"]) {
 			return nil
 		}
@@ -140,7 +156,7 @@ func restoreObject(ctx context.Context, client *kube.Client, c *Change) error {
 		return fmt.Errorf("the object was created, but its status was not restored: %w", err)
 	}
 
-	err = patchIncomplete(ctx, client, c, "", func(*unstructured.Unstructured) []document.Operation {
+	err = patchIncomplete(ctx, client, c, current, "", func(*unstructured.Unstructured) []document.Operation {
 		return []document.Operation{document.Remove(document.Pointer(document.FieldPath{"metadata", "annotations", restoringAnnotation}))}
 	})
 	if err != nil {
@@ -158,16 +174,21 @@ func mustMarshal(value any) json.RawMessage {
 	return text
 }
 
-// patchIncomplete sends the operations that build returns for the current object, if any, and retries on conflict. It
-// returns errObjectConflict if the object was not created for this change.
+// patchIncomplete sends the operations that build returns for the object, if any, and retries on conflict. It starts from current,
+// whose metadata it keeps up to date. It returns errObjectConflict if the object was not created for this change.
 func patchIncomplete(
-	ctx context.Context, client *kube.Client, c *Change, subresource string, build func(*unstructured.Unstructured) []document.Operation,
+	ctx context.Context, client *kube.Client, c *Change, current *unstructured.Unstructured, subresource string,
+	build func(*unstructured.Unstructured) []document.Operation,
 ) error {
+	isOutdated := false
 	return retry.OnError(retry.DefaultBackoff, isTestFailure, func() error {
-		current := &unstructured.Unstructured{}
-		if err := client.Get(ctx, c.Object.Ref(), current); err != nil {
-			return err
+		if isOutdated {
+			*current = unstructured.Unstructured{}
+			if err := client.Get(ctx, c.Object.Ref(), current); err != nil {
+				return err
+			}
 		}
+		isOutdated = true
 		if !isIncomplete(c, current) {
 			return errObjectConflict
 		}
@@ -178,10 +199,14 @@ func patchIncomplete(
 		}
 		precondition := document.TestResourceVersion(current.GetResourceVersion())
 		patch := document.Encode(append([]document.Operation{precondition}, operations...))
-		err := client.Patch(ctx, c.Object.Ref(), subresource, types.JSONPatchType, patch)
+		version, err := client.PatchVersion(ctx, c.Object.Ref(), subresource, types.JSONPatchType, patch)
+		if err == nil {
+			current.SetResourceVersion(version)
+		}
 		if after := (&unstructured.Unstructured{}); kube.IsAmbiguous(err) && client.Get(ctx, c.Object.Ref(), after) == nil {
 			isDone := !isIncomplete(c, after) || len(build(after)) == 0
 			if isDone && after.GetUID() == current.GetUID() {
+				*current = *after
 				return nil // only the response was lost
 			}
 		}

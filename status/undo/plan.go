@@ -11,7 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 
@@ -20,7 +22,13 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-const fieldManager = "unstale-undo"
+const (
+	fieldManager = "unstale-undo"
+	// parallelObjects limits the requests in flight.
+	parallelObjects = 16
+	// groupsPerCheck limits the writes that rely on one check of a CRD's versions.
+	groupsPerCheck = 200
+)
 
 // Options defines which records may be restored.
 type Options struct {
@@ -152,46 +160,72 @@ func IsRestorable(record status.UndoRecord) bool {
 // the order of the records nor on duplicates. If an entry or object was removed more than once, the last removal wins.
 func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoRecord, opts Options) *Plan {
 	restorable := slices.DeleteFunc(slices.Clone(records), func(r status.UndoRecord) bool { return !IsRestorable(r) })
-	p := &Plan{Changes: collectChanges(restorable, &opts), Skipped: len(records) - len(restorable), client: client.WithFieldManager(fieldManager)}
-	for _, group := range p.pendingGroups() {
+	client = client.WithFieldManager(fieldManager).WithoutRateLimit()
+	p := &Plan{Changes: collectChanges(restorable, &opts), Skipped: len(records) - len(restorable), client: client}
+	inParallel(p.pendingGroups(), func(group []*Change) {
 		first := group[0]
 		if !first.restoresObject() {
 			planEntries(ctx, p.client, group)
-			continue
-		}
-
-		if err := planObject(ctx, p.client, first); err != nil {
+		} else if err := planObject(ctx, p.client, first); err != nil {
 			first.fail(err)
 		} else if first.State == Pending && !opts.CreateObjects {
 			first.fail(errNoCreate)
 		} else if first.State == Pending && opts.UnconfirmedObjects.Has(first.Object.UID) {
 			first.addNote(noteUnconfirmed)
 		}
-	}
+	})
 	return p
 }
 
 // Apply writes the pending changes, and sets their state to Restored or Failed. It can be repeated after any failure.
 func (p *Plan) Apply(ctx context.Context) {
-	for _, group := range p.pendingGroups() {
-		first := group[0]
-		if err := status.CheckLossless(ctx, p.client, first.Object.Ref().Resource); err != nil {
-			failAll(group, err)
-			continue
+	resourceOf := func(group []*Change) schema.GroupVersionResource { return group[0].Object.Ref().Resource }
+	for pending := p.pendingGroups(); len(pending) > 0; {
+		resource, n := resourceOf(pending[0]), 1
+		for n < min(len(pending), groupsPerCheck) && resourceOf(pending[n]) == resource {
+			n++
 		}
-		if !first.restoresObject() {
-			resumeTracking(ctx, p.client, group)
-			restoreEntries(ctx, p.client, group)
-			restoreManagers(ctx, p.client, group)
-			continue
-		}
+		batch := pending[:n]
+		pending = pending[n:]
 
-		if err := restoreObject(ctx, p.client, first); err != nil {
-			first.fail(err)
-		} else {
-			first.State = Restored
+		if err := status.CheckLossless(ctx, p.client, resource); err != nil {
+			failAll(slices.Concat(batch...), err)
+			continue
 		}
+		inParallel(batch, func(group []*Change) {
+			if first := group[0]; !first.restoresObject() {
+				resumeTracking(ctx, p.client, group)
+				restoreEntries(ctx, p.client, group)
+				restoreManagers(ctx, p.client, group)
+			} else if err := restoreObject(ctx, p.client, first); err != nil {
+				first.fail(err)
+			} else {
+				first.State = Restored
+			}
+		})
 	}
+}
+
+// inParallel calls fn for each group, for several objects at once. The groups of one object are adjacent, and take turns in their
+// order, because their writes would conflict.
+func inParallel(groups [][]*Change, fn func(group []*Change)) {
+	var workers errgroup.Group
+	workers.SetLimit(parallelObjects)
+	for len(groups) > 0 {
+		n := 1
+		for n < len(groups) && groups[n][0].Object.Ref().String() == groups[0][0].Object.Ref().String() { // in any version
+			n++
+		}
+		ofObject := groups[:n]
+		groups = groups[n:]
+		workers.Go(func() error {
+			for _, group := range ofObject {
+				fn(group)
+			}
+			return nil
+		})
+	}
+	_ = workers.Wait() // the errors are in the changes
 }
 
 // PendingObjects returns the record of each object that Apply would create.

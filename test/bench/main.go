@@ -41,7 +41,7 @@ type benchmark struct {
 var benchmarks = []benchmark{
 	oneResourceBenchmark, resourcesSchemaBenchmark, resourcesBenchmark, churnBenchmark, objectsBenchmark, scanBenchmark,
 	scanRemoteBenchmark, idleBenchmark, idleRequestsBenchmark, failoverBenchmark, stopBenchmark, gossipBenchmark,
-	commandsBenchmark,
+	commandsBenchmark, undoBenchmark,
 }
 
 // runner holds the state that the benchmarks of one invocation share.

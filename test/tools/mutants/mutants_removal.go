@@ -218,7 +218,7 @@ var removalMutants = []mutant{
 	{"a lossy version is not patched", sweep, "TestWritesDoNotEraseNewFields/running_reconciler",
 		"status/entries/store.go", "s.target.Resource); err != nil", "s.target.Resource); false"},
 	{"a lossy version is not restored", sweep, "TestWritesDoNotEraseNewFields/undo",
-		"status/undo/plan.go", "Ref().Resource); err != nil", "Ref().Resource); false"},
+		"status/undo/plan.go", "resource); err != nil", "resource); false"},
 	{"a lossy version is not taken for the stored one", sweep, "TestWritesDoNotEraseNewFields/running_reconciler",
 		"status/storage_version.go", " && r.Stored", ""},
 	{"a lossy version differs in any nested field", sweep, "TestWritesDoNotEraseNewFields/running_reconciler",
