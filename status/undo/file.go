@@ -1,22 +1,41 @@
 package undo
 
 import (
-	"bufio"
 	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
-
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
 
 	"github.com/unstale/unstale/status"
 )
+
+// The limits of an undo file, which Read must hold in memory. A Writer keeps to them, so that whatever it writes can be read.
+const (
+	// maxFileRecordBytes is far above etcd's limit for an object, because escapes and the path of each entry inflate a record.
+	maxFileRecordBytes = 32 << 20
+	maxFileBytes       = 1 << 30
+	maxFileRecords     = 1_000_000
+)
+
+// fileSize counts the records of a file.
+type fileSize struct{ records, bytes int }
+
+// add counts a record, and returns an error if the file then exceeds a limit.
+func (s *fileSize) add(recordBytes int) error {
+	s.records, s.bytes = s.records+1, s.bytes+recordBytes
+	switch {
+	case recordBytes > maxFileRecordBytes:
+		return fmt.Errorf("a record is larger than %d MiB", maxFileRecordBytes>>20)
+	case s.bytes > maxFileBytes:
+		return fmt.Errorf("the records are larger than %d GiB", maxFileBytes>>30)
+	case s.records > maxFileRecords:
+		return fmt.Errorf("there are more than %d records", maxFileRecords)
+	}
+	return nil
+}
 
 // Writer appends records to an undo file, one JSON object per line. It is safe for concurrent use.
 type Writer struct {
@@ -24,7 +43,8 @@ type Writer struct {
 	out     io.Writer
 	file    *os.File // set if the Writer created the file, and so may truncate it
 	size    int64    // bytes of complete records
-	partial bool     // the output ends with an incomplete line
+	counted fileSize
+	partial bool // the output ends with an incomplete line
 }
 
 // NewWriter returns a Writer for an existing stream, such as standard output.
@@ -54,8 +74,15 @@ func (w *Writer) Write(records ...status.UndoRecord) error {
 	if w.partial {
 		lines.WriteByte('\n')
 	}
-	if err := encodeRecords(&lines, records...); err != nil {
-		return err
+	counted := w.counted
+	for _, record := range records {
+		start := lines.Len()
+		if err := encodeRecords(&lines, record); err != nil {
+			return err
+		}
+		if err := counted.add(lines.Len() - start); err != nil {
+			return fmt.Errorf("the undo file is full: %w; remove the rest with another sweep", err)
+		}
 	}
 
 	n, err := w.out.Write(lines.Bytes())
@@ -69,7 +96,7 @@ func (w *Writer) Write(records ...status.UndoRecord) error {
 	}
 
 	// The n bytes stay in the output, even if the write failed.
-	w.size += int64(n)
+	w.size, w.counted = w.size+int64(n), counted
 	if n > 0 {
 		w.partial = lines.Bytes()[n-1] != '\n'
 	}
@@ -123,65 +150,4 @@ func (w *Writer) Close() error {
 		return os.Remove(w.file.Name())
 	}
 	return nil
-}
-
-// maxProblems is the number of problems that are described. Hostile input can have millions.
-const maxProblems = 10
-
-// Problems collects the parts of the input that could not be read.
-type Problems struct {
-	// Count includes the problems that Messages omits.
-	Count    int
-	messages []string
-}
-
-// Add adds a problem.
-func (p *Problems) Add(err error) {
-	if p.Count++; p.Count <= maxProblems {
-		p.messages = append(p.messages, fmt.Sprintf("%.500s", err))
-	}
-}
-
-// Messages describes the first ten problems, and counts the others.
-func (p *Problems) Messages() []string {
-	if p.Count <= maxProblems {
-		return p.messages
-	}
-	return append(slices.Clip(p.messages), fmt.Sprintf("there are %d more such problems", p.Count-maxProblems))
-}
-
-// Read returns the records in an undo file. If a line is neither a record nor blank, Read adds it to the malformed ones and
-// continues. The err result is non-nil only if reading fails.
-//
-// The input is UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell saves it.
-func Read(in io.Reader) (records []status.UndoRecord, malformed Problems, err error) {
-	reader := bufio.NewReader(transform.NewReader(in, unicode.BOMOverride(transform.Nop)))
-	for lineNumber := 1; ; lineNumber++ {
-		// Parse the line before checking readErr, because a last line without a line break comes with io.EOF.
-		line, readErr := reader.ReadBytes('\n')
-		if record, err := parseRecord(line); err == nil {
-			records = append(records, *record)
-		} else if len(bytes.TrimSpace(line)) > 0 {
-			malformed.Add(fmt.Errorf("line %d: %w", lineNumber, err))
-		}
-
-		if errors.Is(readErr, io.EOF) {
-			return records, malformed, nil
-		}
-		if readErr != nil {
-			return nil, Problems{}, readErr
-		}
-	}
-}
-
-func parseRecord(line []byte) (*status.UndoRecord, error) {
-	record := &status.UndoRecord{}
-	if err := json.Unmarshal(line, record); err != nil {
-		return nil, fmt.Errorf("malformed undo record: %w", err)
-	}
-	if want := status.UndoRecordType; record.TypeMeta != want {
-		return nil, fmt.Errorf("unsupported undo record: got kind %.50q of %.50q, want %s of %s",
-			record.Kind, record.APIVersion, want.Kind, want.APIVersion)
-	}
-	return record, nil
 }

@@ -3,18 +3,14 @@ package undo
 import (
 	"bytes"
 	"encoding/base64"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"reflect"
 	"regexp"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
-	"unicode/utf16"
 
 	jsonpatch "gopkg.in/evanphx/json-patch.v4"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -92,48 +88,11 @@ func mustReplace(text, old, replacement string) string {
 // mustRead parses the lines of an undo file, and fails the test if any is malformed.
 func mustRead(t *testing.T, lines ...string) []status.UndoRecord {
 	t.Helper()
-	records, malformed, err := Read(strings.NewReader(strings.Join(lines, "\n")))
-	if err != nil || malformed.Count > 0 {
-		t.Fatal(err, malformed)
+	file := readLines(t, lines...)
+	if file.Problems.Count > 0 {
+		t.Fatal(file.Problems)
 	}
-	return records
-}
-
-// TestRead verifies that Read skips blank lines, and describes the first malformed ones with their line numbers.
-func TestRead(t *testing.T) {
-	invalid := []string{
-		mapRecord[:100],                          // truncated
-		mustReplace(mapRecord, "v1alpha1", "v2"), // an unsupported version
-		mustReplace(mapRecord, `"k/~"`, "7"),     // a key that is not a string
-		`{"msg": "removing", "undo": ` + listRecord + "}",
-	}
-	input := strings.Join(slices.Concat([]string{mapRecord, " "}, slices.Repeat(invalid, 3), []string{objectRecord}), "\n")
-
-	records, malformed, err := Read(strings.NewReader(input))
-	if err != nil {
-		t.Fatal(err)
-	}
-	messages := malformed.Messages()
-	framework.Equal(t, []int{len(records), malformed.Count, len(messages)}, []int{2, 12, 11})
-	if !strings.HasPrefix(messages[0], "line 3: ") || !strings.Contains(messages[10], "2 more") {
-		t.Errorf("got the messages %q", messages)
-	}
-}
-
-// TestReadWithByteOrderMark verifies that a file has the same records in each encoding that PowerShell marks as such.
-func TestReadWithByteOrderMark(t *testing.T) {
-	lines := []string{mustReplace(mapRecord, `"k/~"`, `"é😀"`), listRecord, ""}
-	want := mustRead(t, lines...)
-	text := "\ufeff" + strings.Join(lines, "\r\n")
-	inUTF16 := func(order binary.ByteOrder) string {
-		data, _ := binary.Append(nil, order, utf16.Encode([]rune(text)))
-		return string(data)
-	}
-	for name, input := range map[string]string{"UTF-8": text, "UTF-16LE": inUTF16(binary.LittleEndian), "UTF-16BE": inUTF16(binary.BigEndian)} {
-		if got := mustRead(t, input); !reflect.DeepEqual(got, want) {
-			t.Errorf("%s: got %+v, want %+v", name, got, want)
-		}
-	}
+	return file.Records
 }
 
 // limitedWriter fails once it has accepted limit bytes.
@@ -172,7 +131,7 @@ func TestWriterRecoversFromPartialWrite(t *testing.T) {
 	if err := writer.Write(saved); err != nil {
 		t.Fatal(err)
 	}
-	got, _, _ := Read(out)
+	got := readLines(t, out.String()).Records
 	if len(got) != 1 || got[0].Entries[0].Path != "status.list" {
 		t.Errorf("got %+v, want the second record", got)
 	}
@@ -206,7 +165,7 @@ func TestWriterSyncs(t *testing.T) {
 // the label app=a.
 func TestValidate(t *testing.T) {
 	const noTarget = "no target allows"
-	deeplyNested := strings.Repeat("[", 5000) + strings.Repeat("]", 5000)
+	deeplyNested := strings.Repeat("[", maxDepth) + strings.Repeat("]", maxDepth)
 	tests := []struct {
 		name    string
 		record  string
@@ -227,7 +186,6 @@ func TestValidate(t *testing.T) {
 			name: "many items at a great depth",
 			record: mustReplace(mapRecord, `{"node": "a"}`,
 				`{"node": "a", "x": `+strings.Repeat("[", 100)+strings.Repeat("1,", 10000)+"1"+strings.Repeat("]", 100)+"}"),
-			wantErr: "nesting",
 		},
 		{
 			name:    "deep manifest with padding",
@@ -483,9 +441,9 @@ func FuzzUndo(f *testing.F) {
 
 	resource := widgetWithStatus(`{"map": {"live": {"node": "live"}}, "list": ["live-1", "other"], "phase": "Ready"}`)
 	f.Fuzz(func(t *testing.T, input []byte) {
-		records, _, err := Read(bytes.NewReader(input))
-		if err != nil {
-			t.Fatal(err)
+		var records []status.UndoRecord
+		if file, err := Read(bytes.NewReader(input)); err == nil {
+			records = file.Records
 		}
 		for _, compressed := range [][]byte{input, compress(input)} {
 			decoded := 0

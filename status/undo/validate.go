@@ -21,10 +21,9 @@ import (
 const (
 	// maxDepth limits the nesting of values. Near Go's limit of 10,000 levels, the API server can store an object that
 	// it then fails to decode.
-	maxDepth = 200
-	// maxIndentPerByte limits the levels of indentation in the output for each byte of a value. Many short items deep
-	// inside a value would otherwise inflate the output by a factor of maxDepth.
-	maxIndentPerByte = 10
+	maxDepth = 9_900
+	// maxManagerDepth is twice what a sweep records.
+	maxManagerDepth = 200
 )
 
 var (
@@ -43,7 +42,8 @@ func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, e
 		return nil, errors.New("the record does not identify an object")
 	case len(validation.IsDNS1123Subdomain(record.Node)) > 0:
 		return nil, errors.New("the record has no valid node name")
-	case isTooDeep(record.Manifest), slices.ContainsFunc(record.Entries, func(e status.RemovedEntry) bool { return isTooDeep(e.Value) }):
+	case isDeeperThan(maxDepth, record.Manifest),
+		slices.ContainsFunc(record.Entries, func(e status.RemovedEntry) bool { return isDeeperThan(maxDepth, e.Value) }):
 		return nil, errTooDeep
 	}
 
@@ -63,16 +63,15 @@ func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, e
 // validManagers returns the recorded managers that undo may write. Invalid ones are no reason to refuse their entry.
 func validManagers(recorded []document.FieldManager) []document.FieldManager {
 	return slices.DeleteFunc(slices.Clone(recorded[:min(len(recorded), document.MaxClaims)]), func(m document.FieldManager) bool {
-		return !m.IsValid() || m.Manager == fieldManager || isTooDeep(m.Fields)
+		return !m.IsValid() || m.Manager == fieldManager || isDeeperThan(maxManagerDepth, m.Fields)
 	})
 }
 
-func isTooDeep(value json.RawMessage) bool {
+func isDeeperThan(limit int, value json.RawMessage) bool {
 	decoder := json.NewDecoder(bytes.NewReader(value))
 	decoder.UseNumber() // otherwise, a number that overflows a float64 would end the check early
 
-	depth, indent := 0, 0
-	for depth <= maxDepth && indent <= maxIndentPerByte*len(value) {
+	for depth := 0; depth <= limit; {
 		token, err := decoder.Token()
 		if err != nil {
 			return false // the end of the value, or invalid JSON, which other checks refuse
@@ -83,7 +82,6 @@ func isTooDeep(value json.RawMessage) bool {
 		case json.Delim('}'), json.Delim(']'):
 			depth--
 		}
-		indent += depth
 	}
 	return true
 }

@@ -78,7 +78,7 @@ func TestHostileData(t *testing.T) {
 	quoted, _ := json.Marshal(hostile)
 	forged := strings.NewReplacer(`"gone-2"`, string(quoted), `"main"`, string(quoted), `"status.nodes"`, string(quoted)).Replace(records)
 	for _, format := range []string{"text", "json", "yaml"} {
-		run("undo", writeFile(t, records), "--dry-run", config, "-o", format).expect(t, exitFailed, "INJECTED", "nesting")
+		run("undo", writeFile(t, records), "--dry-run", config, "-o", format).expect(t, exitOK, "INJECTED")
 		run("undo", writeFile(t, forged), "--dry-run", config, "-o", format)
 	}
 	run("undo", writeFile(t, records), "--yes", "--node=gone-1", config).expect(t, exitOK)

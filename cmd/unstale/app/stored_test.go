@@ -131,12 +131,12 @@ func TestStoredRemovalsOpen(t *testing.T) {
 
 func assertRecordsOpen(t *testing.T, lines []byte, want int) {
 	t.Helper()
-	records, malformed, err := undo.Read(bytes.NewReader(lines))
-	if err != nil || malformed.Count > 0 || len(records) != want {
-		t.Fatalf("got %d records, the problems %q and the error %v, want %d records", len(records), malformed.Messages(), err, want)
+	file, err := undo.Read(bytes.NewReader(lines))
+	if err != nil || file.Problems.Count > 0 || len(file.Records) != want {
+		t.Fatalf("got %+v and the error %v, want %d records", file, err, want)
 	}
 	for i, line := range bytes.Split(bytes.TrimSpace(lines), []byte("\n")) {
-		framework.AssertNothingLost(t, line, records[i])
+		framework.AssertNothingLost(t, line, file.Records[i])
 	}
 }
 
@@ -157,10 +157,10 @@ func TestStoredUndoRecordsOpen(t *testing.T) {
 	namespace := first.Object.Namespace
 	live := namespace + "-a"
 
-	for name, lines := range map[string][]byte{"file": readSample(t, "undo.jsonl"), "log": logged} {
+	assertRecordsOpen(t, readSample(t, "undo.jsonl"), 3)
+	assertRecordsOpen(t, logged, 3)
+	for name, lines := range map[string][]byte{"file": readSample(t, "undo.jsonl"), "log": readSample(t, "agent.log"), "records of log": logged} {
 		t.Run(name, func(t *testing.T) {
-			assertRecordsOpen(t, lines, 3)
-
 			f := newFixture(t)
 			crd := f.installWidgets()
 			f.applyWidget(crd, "shared", fmt.Sprintf("status: {nodes: {%s: 1}, list: [{node: %[1]s}]}", live))

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -112,6 +113,9 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 		description = fmt.Sprintf("Restore the other %d", restorable)
 	case restorable == 1:
 		description = "Restore it"
+	}
+	if strings.HasPrefix(undoFile, "-") { // it would be taken for a flag
+		undoFile = "./" + undoFile
 	}
 	args := []string{undoFile}
 	if plan.Tally.Objects > 0 {

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/prometheus/common/model"
 	"github.com/spf13/cobra"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
@@ -18,6 +17,8 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/internal/duration"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
@@ -39,7 +40,7 @@ func newUndoCommand(global *globalOptions) *cobra.Command {
 		Short: "Restore removed entries and objects",
 		Long: `Restore what agents or a sweep removed. With --since, read the agents' history,
 which "kubectl get removals" lists. Otherwise, FILE is the undo file of a sweep,
-or - for standard input.
+the log of one or more agents, or - for standard input.
 
 The input is not trusted. Only the resources and paths of the built-in presets,
 or of --config, are written, and only in the cluster and the objects that the
@@ -69,17 +70,9 @@ The exit code is 1 if anything could not be restored.`,
 	return cmd
 }
 
-// parseSince also accepts days, which time.ParseDuration lacks.
 func (o *undoOptions) parseSince(text string) (err error) {
-	if o.since, err = time.ParseDuration(text); err == nil {
-		return nil
-	}
-	withDays, err := model.ParseDuration(text)
-	if err != nil {
-		return errors.New("must be a duration, such as 30m, 12h or 2d")
-	}
-	o.since = time.Duration(withDays)
-	return nil
+	o.since, err = duration.Parse(text)
+	return err
 }
 
 func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
@@ -125,10 +118,16 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		}
 		return err
 	}
+	var missingNodes []string
 	for i, matches := range filter.nodes {
 		if !slices.ContainsFunc(input.records, func(r status.UndoRecord) bool { return matches(r.Node) }) {
-			input.problems.Add(fmt.Errorf("%s has no undo record of %s", input.name, o.nodes[i]))
+			missingNodes = append(missingNodes, o.nodes[i])
 		}
+	}
+	var missingErr error
+	if len(missingNodes) > 0 {
+		missingErr = fmt.Errorf("%s has no undo record of %s", input.name, phrase.List(missingNodes, 10))
+		input.warnings = append(input.warnings, missingErr.Error())
 	}
 
 	clusterUID, err := client.ClusterUID(cmd.Context())
@@ -147,7 +146,7 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		o.reviewObjects(cmd, plan, &review)
 	}
 	review.Changes, review.Skipped = plan.Changes, plan.Skipped
-	return o.confirmAndApply(cmd, plan, &review, input.problems.Count)
+	return o.confirmAndApply(cmd, plan, &review, input.problems.Count, missingErr)
 }
 
 // recordFilter applies --node and --namespace to undo records, and counts those that it leaves out.
@@ -235,6 +234,7 @@ func (o *undoOptions) readFile(cmd *cobra.Command, name string, selects func(*st
 		// Standard input gets used up, so read the confirmation from the terminal. If there is none, confirm tells the
 		// user to pass --yes.
 		o.terminal, _ = os.Open("/dev/tty")
+		name = stdinDescription
 	} else {
 		file, err := os.Open(name)
 		if err != nil {
@@ -243,18 +243,27 @@ func (o *undoOptions) readFile(cmd *cobra.Command, name string, selects func(*st
 		defer file.Close()
 		in = file
 	}
-	records, problems, err := undo.Read(in)
+	file, err := undo.Read(in)
 	if err != nil {
-		return nil, usageErrorf("read the undo records: %w", err)
+		return nil, usageErrorf("read the undo records in %s: %w", name, err)
+	}
+	if file.IsEmpty {
+		return nil, usageErrorf("%s is empty; pass the undo file of a sweep, or the log of agents as kubectl prints it", name)
 	}
 
-	input := &undoInput{name: name, problems: problems}
-	if len(records) == 0 && problems.Count > 0 {
-		input.warnings = []string{"if this is an agent's log, pass --since instead"}
+	input := &undoInput{name: name, problems: file.Problems}
+	if file.ForeignLines > 0 {
+		input.warnings = append(input.warnings, fmt.Sprintf("ignored %s that no agent has logged, beginning with line %d",
+			printer.Count(file.ForeignLines, "line"), file.FirstForeignLine))
 	}
-	input.records = slices.DeleteFunc(records, func(r status.UndoRecord) bool { return !selects(&r) })
+	if len(file.Records) == 0 && file.Problems.Count == 0 {
+		input.warnings = append(input.warnings,
+			"this log has no removals; with a selector, kubectl logs needs --tail=-1, and after a crash --previous; to read the history, pass --since instead")
+	}
+	input.records = slices.DeleteFunc(file.Records, func(r status.UndoRecord) bool { return !selects(&r) })
 	if slices.ContainsFunc(input.records, isObjectWithoutContent) {
-		input.warnings = []string{"a log does not have the content of deleted objects; to restore those, pass --since and --create-objects instead"}
+		input.warnings = append(input.warnings,
+			"a log does not have the content of deleted objects; to restore those, pass --since and --create-objects instead")
 	}
 	return input, nil
 }
@@ -313,8 +322,8 @@ func (o *undoOptions) readHistory(
 }
 
 // confirmAndApply returns nil if the user declines. Otherwise, it returns an error if a change cannot be restored or the
-// input has problems.
-func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, review *printer.Undo, problems int) error {
+// input has problems, or else missingErr.
+func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, review *printer.Undo, problems int, missingErr error) error {
 	// The changes are shared with the plan, so the result reflects their states after Apply.
 	result := &printer.UndoSummary{Undo: *review}
 	for _, change := range plan.Changes {
@@ -355,7 +364,7 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, revie
 	if review.Withheld > 0 {
 		return fmt.Errorf("left out %s", printer.Count(review.Withheld, "deleted object"))
 	}
-	return nil
+	return missingErr
 }
 
 // restorableTargets returns the targets that undo may write to. It excludes those that their preset only reports, because

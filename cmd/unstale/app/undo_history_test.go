@@ -86,7 +86,7 @@ objects:
 	result{stdout: rows}.expect(t, exitOK, "TIME widgets NodeNotFound 1 NAMESPACE/gone-a gone-a n0 NAMESPACE\n", "TIME widgets Backup 0 NAMESPACE/gone-a  n0 NAMESPACE\n",
 		"TIME nri NodeNotFound ", " NAMESPACE/default gone-")
 	result{stderr: log.String()}.expect(t, exitOK, `"removing"`, `"deleting"`).expectAbsent(t, agentStartedMessage, "confidential", "kubectl")
-	f.run("undo", writeFile(t, log.String()), "--yes").expect(t, exitUsage, "pass --since instead")
+	f.run("undo", writeFile(t, log.String()), "--dry-run").expect(t, exitFailed, "3 to restore", "pass --since and --create-objects instead")
 
 	// status finds the time in the history, even if the SweepReport is new.
 	f.server.Delete(t, v1alpha1.SweepReports, "", f.namespace)
@@ -122,11 +122,16 @@ func (f *fixture) saveHistory(add func(*undo.History)) {
 // sweepToRecords sweeps, and returns the undo records.
 func (f *fixture) sweepToRecords() []status.UndoRecord {
 	f.Helper()
-	records, _, err := undo.Read(strings.NewReader(framework.ReadFile(f.T, f.sweepToFile())))
+	return f.readRecords(f.sweepToFile())
+}
+
+func (f *fixture) readRecords(name string) []status.UndoRecord {
+	f.Helper()
+	file, err := undo.Read(strings.NewReader(framework.ReadFile(f.T, name)))
 	if err != nil {
 		f.Fatal(err)
 	}
-	return records
+	return file.Records
 }
 
 // TestUndoSaysWhatItLeavesOut has a history with two records in the fixture's namespace, and one in another. All are 30 hours old.

@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
@@ -79,7 +78,7 @@ func (w appliedWidget) content() string { return comparableYAML(w.T, w.getWidget
 
 // editRecords returns a copy of an undo file in which edit has changed each entry.
 func (w appliedWidget) editRecords(file string, edit func(*status.RemovedEntry)) string {
-	records, _, _ := undo.Read(strings.NewReader(framework.ReadFile(w.T, file)))
+	records := w.readRecords(file)
 	for _, record := range records {
 		for i := range record.Entries {
 			edit(&record.Entries[i])
@@ -210,7 +209,7 @@ func TestAgentsRecordManagers(t *testing.T) {
 				Resource: w.crd.GVR(), Namespace: w.namespace, Mode: status.Enforce, Paths: []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
 			}
 			var log bytes.Buffer
-			logger := zap.New(zapcore.NewCore(zapcore.NewJSONEncoder(zapcore.EncoderConfig{}), zapcore.AddSync(&log), zap.InfoLevel))
+			logger := newLogger(&log, logFormatJSON, zap.InfoLevel)
 			w.saveHistory(func(history *undo.History) {
 				opts := sweep.ClearOptions{Undo: status.UndoLog{ClusterUID: w.clusterUID(), Logger: logger, History: history}}
 				if _, err := sweep.ClearNodes(t.Context(), client, target, opts, "gone-a"); err != nil {
@@ -220,11 +219,7 @@ func TestAgentsRecordManagers(t *testing.T) {
 
 			input := "--since=1h"
 			if source == "log" {
-				var line struct{ Undo json.RawMessage }
-				if err := json.NewDecoder(&log).Decode(&line); err != nil {
-					t.Fatal(err)
-				}
-				input = writeFile(t, string(line.Undo))
+				input = writeFile(t, log.String())
 			}
 			w.run("undo", input, "--yes").expect(t, exitOK, "1 restored")
 			framework.Equal(t, w.owners(), owners)

@@ -143,7 +143,7 @@ func TestUndoOfSeveralNodes(t *testing.T) {
 	file := f.sweepToFile()
 	f.run("undo", file, "--yes", "--node=").expect(t, exitUsage, "invalid --node")
 	f.run("undo", file, "--yes", "--node=gone-a", "--node=gone-b").expect(t, exitOK, "2 restored")
-	f.run("undo", file, "--yes", "--node=gone-a", "--node=gone-x").expect(t, exitFailed, "no undo record of gone-x")
+	f.run("undo", file, "--yes", "--node=gone-a", "--node=gone-x").expect(t, exitFailed, "no undo record of gone-x").expectAbsent(t, "cannot be undone")
 	f.expectKeys("gone-a gone-b n0 n1")
 }
 
@@ -466,7 +466,7 @@ func TestUndoOutputIsBounded(t *testing.T) {
 	crd := f.installWidgets()
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\nobjects:\n" + f.widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
 	input := framework.ReadFile(t, f.sweepToFile())
-	for i, depth := range []int{150, 9000} {
+	for i, depth := range []int{150, 9950} {
 		value := strings.Repeat("[", depth) + strings.Repeat("1,", 20000) + "1" + strings.Repeat("]", depth)
 		entry := f.newRecord(apiserver.TopologyAwarePolicies, f.getPolicyObject())
 		entry.Node = fmt.Sprint("gone-", i)
@@ -487,7 +487,11 @@ func TestUndoOutputIsBounded(t *testing.T) {
 		if size := len(r.stdout) + len(r.stderr); size > len(input) {
 			t.Fatalf("%v: got %d bytes of output for %d bytes of input", args, size, len(input))
 		}
-		r.expect(t, exitFailed, "5 removals cannot be undone")
+		want := "3 removals cannot be undone"
+		if args[0] == "--yes" { // the API server rejects the other two
+			want = "5 removals cannot be undone"
+		}
+		r.expect(t, exitFailed, "nesting", want)
 	}
 	f.expectKeys(allKeys)
 }

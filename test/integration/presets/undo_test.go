@@ -24,14 +24,14 @@ const (
 // second undo must change nothing.
 func (f *fixture) checkUndo(t *testing.T, server *apiserver.Server, before string) {
 	before = generatedValues.ReplaceAllString(before, "$1")
-	records, malformed, err := undo.Read(&f.undoFile)
-	if err != nil || malformed.Count > 0 {
-		t.Fatal(err, malformed)
+	file, err := undo.Read(&f.undoFile)
+	if err != nil || file.Problems.Count > 0 {
+		t.Fatal(err, file)
 	}
 	options := undo.Options{ClusterUID: f.clusterUID, Targets: f.targets, CreateObjects: true}
 	// Undo twice. The first run restores every record, and the second finds nothing to do.
 	for _, want := range []undo.State{undo.Restored, undo.Unchanged} {
-		restore := undo.NewPlan(t.Context(), f.client, records, options)
+		restore := undo.NewPlan(t.Context(), f.client, file.Records, options)
 		restore.Apply(t.Context())
 		for _, change := range restore.Changes {
 			if change.State != want {

@@ -69,11 +69,11 @@ func (s *apiServer) recordsIn(removal *v1alpha1.Removal) []status.UndoRecord {
 	if err != nil {
 		s.Fatal(err)
 	}
-	records, malformed, err := undo.Read(file)
-	if err != nil || malformed.Count > 0 || len(records) != int(removal.Count) {
-		s.Fatalf("%s has %d records, want %d: %v %v", removal.Name, len(records), removal.Count, err, malformed)
+	read, err := undo.Read(file)
+	if err != nil || read.Problems.Count > 0 || len(read.Records) != int(removal.Count) {
+		s.Fatalf("%s has %+v, want %d records: %v", removal.Name, read, removal.Count, err)
 	}
-	return records
+	return read.Records
 }
 
 // hasRecords holds if the history has the given number of records for each reason, and no others.

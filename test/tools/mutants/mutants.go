@@ -27,5 +27,5 @@ const (
 
 var mutants = slices.Concat(
 	removalMutants, holdMutants, storageMutants, backupMutants, undoMutants, agentMutants, recoveryMutants, dataplaneMutants, cliMutants,
-	silenceMutants, putBackMutants, discoveryMutants,
+	silenceMutants, putBackMutants, discoveryMutants, inputMutants,
 )
