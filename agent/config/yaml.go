@@ -49,7 +49,7 @@ var syntaxRemedies = []struct{ message, remedy string }{
 	{"unknown anchor", "quote a value that starts with *"},
 	{"cannot start any token", "indent with spaces instead of tabs, and quote a value that starts with @, % or `"},
 	{"tab character", "indent with spaces instead of tabs"},
-	{"mapping values are not allowed", "check the indentation, put a space after the colon of each key, and quote a value that contains a colon"},
+	{"mapping values are not allowed", "check the indentation, put a space (not a no-break one) after each key's colon, and quote a value that contains a colon"},
 	{"could not find expected ':'", "put a colon and a space after each key, and a space after the dash of each list item"},
 	{"block sequence entries are not allowed", "start each list item on a line of its own"},
 	{"expected key", "check the indentation from this line on, and quote a value that starts with a bracket, a brace or a quote"},
@@ -80,7 +80,7 @@ func checkYAMLNode(node *yamlv3.Node) error {
 	case node.Anchor != "":
 		return fmt.Errorf("line %d: YAML anchors and aliases are not supported; quote a value that starts with &", node.Line)
 	case node.Style&yamlv3.TaggedStyle != 0:
-		return fmt.Errorf("line %d: YAML tags are not supported; quote a value that starts with !", node.Line)
+		return fmt.Errorf("line %d: YAML tags are not supported; quote a value that starts with an exclamation mark", node.Line)
 	case node.ShortTag() == "!!merge":
 		return fmt.Errorf("line %d: YAML merge keys are not supported", node.Line)
 	}

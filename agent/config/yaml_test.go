@@ -100,7 +100,7 @@ func TestErrorsNameTheRemedy(t *testing.T) {
 		"report: {name: 'x}":                 "close the quote",
 		`entries: [{pattern: "\d+"}]`:        "single quotes",
 		`gossip: {keyFile: "C:\Users\x"}`:    "single quotes",
-		"objects:\n- labelSelector: !shared": "quote a value that starts with !",
+		"objects:\n- labelSelector: !shared": "quote a value that starts with an exclamation mark",
 		"# caf\xe9\n":                        "save the file as UTF-8",
 		"paused: \x1b[0mtrue":                "color codes",
 		"gracePeriod: 2 days":                "such as 90s, 5m or 2d",

@@ -97,9 +97,11 @@ func Read(in io.Reader) (*FileRecords, error) {
 		line, err := readLine(reader)
 		if limited.N == 0 {
 			return nil, errInputTooLarge
-		} else if errors.Is(err, io.EOF) {
+		}
+		if errors.Is(err, io.EOF) {
 			break
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", number, err)
 		}
 		if number-lastKnown > maxForeignLines {

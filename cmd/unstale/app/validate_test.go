@@ -35,7 +35,7 @@ func TestValidateInputs(t *testing.T) {
 		{"chart from a registry", "Pulled: x\nDigest: y\n" + others + configMap("a", valid) + others, exitOK, verdict},
 		{"UTF-16", asPowerShellSaves(others + configMap("a", valid)), exitOK, verdict},
 		{"List", list, exitOK, verdict},
-		{"second release", configMap("a", valid) + configMap("b", valid+"pased: true"), exitUsage, "ConfigMap b in "},
+		{"second release", configMap("a", valid) + configMap("b", valid+"pause: true"), exitUsage, "ConfigMap b in "},
 		{"no ConfigMap", others, exitUsage, "nor a ConfigMap with the key unstale.yaml"},
 		{"damaged manifest", configMap("a", valid) + "---\n[", exitUsage, "invalid manifests"},
 		{"configuration among manifests", configMap("a", valid) + "---\n" + valid, exitUsage, "single YAML document"},
