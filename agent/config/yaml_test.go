@@ -119,7 +119,7 @@ func TestDurationsInDays(t *testing.T) {
 		minimalEntryTarget+"  gracePeriod: 0d1h")
 	inHours := mustParse(t, "sweepInterval: 24h\nkernel: {gracePeriod: 1m}\nnodeRecovery: {taint: {after: 36h}, prune: {after: 168h}}\n"+
 		minimalEntryTarget+"  gracePeriod: 1h")
-	if inDays.Hash() != inHours.Hash() {
+	if encode(t, inDays) != encode(t, inHours) {
 		t.Errorf("got %+v, want %+v", inDays, inHours)
 	}
 }

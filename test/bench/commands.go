@@ -67,12 +67,12 @@ func (s commandsShape) measure(ctx context.Context, r *runner) (err error) {
 		{args: []string{"init", f.resource.GroupResource().String()}, want: "status.nodes"},
 		{args: []string{"validate", source}, want: "is valid"},
 		{args: []string{"status"}, want: "SweepReport"},
-//		{args: []string{"untaint", "--dry-run"}},
+		{args: []string{"untaint", "--dry-run"}},
 		{args: []string{"scan"}, want: stale[0]},
 		{args: []string{"why", stale[0]}, want: "is deleted"},
 		{args: []string{"plan"}, want: fmt.Sprint("Remove ", s.resources*s.stale)},
 		{args: []string{"sweep", "--config", source, "--yes", "--undo-file", undoFile}, want: fmt.Sprint("Removed ", s.resources*s.stale), writes: true},
-		{args: []string{"undo", undoFile, "--yes", "--config", source}, want: " restored", writes: true},
+		{args: []string{"undo", undoFile, "--yes"}, want: " restored", writes: true},
 	}
 	runs := make([][]measurement, len(commands))
 	var listTimes, patchTimes samples

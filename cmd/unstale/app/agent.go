@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"github.com/unstale/unstale/agent"
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/internal/deadline"
 )
@@ -62,7 +63,7 @@ func (o *agentOptions) run(cmd *cobra.Command, _ []string) error {
 		return usageErrorf("--config is required")
 	}
 	if strings.HasPrefix(o.configFile, configMapPrefix) {
-		return usageErrorf("an agent reads only a file; mount the ConfigMap, and pass the path of %s", configMapKey)
+		return usageErrorf("an agent reads only a file; mount the ConfigMap, and pass the path of %s", config.ConfigMapKey)
 	}
 	node, err := localNodeName(o.node)
 	if err != nil {

@@ -3,6 +3,7 @@ package app
 import (
 	"fmt"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/api/v1alpha1"
+	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -78,6 +80,10 @@ func TestCommandsAddTheAgentsTargets(t *testing.T) {
 	f.runBare("plan", "costum").expect(t, exitUsage, "did you mean custom?")
 	f.runBare("plan", "nri-plugins").expect(t, exitOK).expectAbsent(t, note, "other-1")
 
+	undoFile := filepath.Join(t.TempDir(), "undo.jsonl")
+	f.runBare("sweep", "custom", flag, "--yes", "--undo-file", undoFile).expect(t, exitOK, "Removed 1 of 1")
+	f.runBare("undo", undoFile, "--yes").expect(t, exitOK, note, "1 restored")
+
 	// A sweep removes no more than the presets cover.
 	f.runBare("sweep", "--dry-run").expect(t, exitOK, "(custom), pass "+flag).expectAbsent(t, "other-1", note)
 	f.runBare("sweep", "custom", "--yes").expect(t, exitUsage, "(custom), pass "+flag)
@@ -134,6 +140,9 @@ func TestExitCodeCoversTheAgentsTargets(t *testing.T) {
 	expect(exitOK)
 	second.deploy("entries:\n"+second.widgetTarget(crd, "custom", "paths: [{path: status.nodes}]"), "custom")
 	expect(exitFailed, "does not know (custom); pass --config=configmap:")
+
+	installOnce(t, f.server, deploy.RemovalCRD)
+	f.runBare("undo", "--since=1h").expect(t, exitUsage, "SweepReport "+second.namespace+" have a history of their own; to read that, pass --config=")
 
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if r.URL.Path != "/apis" {

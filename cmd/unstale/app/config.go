@@ -14,7 +14,6 @@ import (
 
 const (
 	configMapPrefix = "configmap:"
-	configMapKey    = config.ConfigMapKey
 	configFlagUsage = "A configuration `file`, or configmap:NAMESPACE/NAME for that of the agents"
 )
 
@@ -64,9 +63,9 @@ func (o *globalOptions) readConfigMap(cmd *cobra.Command, source string) ([]byte
 	} else if err != nil {
 		return nil, fmt.Errorf("read the configuration: %w", kube.Explain(err))
 	}
-	text, ok := configMap.Data[configMapKey]
+	text, ok := configMap.Data[config.ConfigMapKey]
 	if !ok {
-		return nil, usageErrorf("%s has no key %s", source, configMapKey)
+		return nil, usageErrorf("%s has no key %s", source, config.ConfigMapKey)
 	}
 	return []byte(text), nil
 }

@@ -42,8 +42,9 @@ one namespace, because all products share that resource.
 command changes nothing.`,
 		Example: `  unstale init gpupools.acme.io gpunodes.acme.io >unstale.yaml
   unstale sweep --config unstale.yaml --node worker-7`,
-		Args: cobra.MinimumNArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error { return runInit(cmd, args, o, output) },
+		Args:              cobra.MinimumNArgs(1),
+		ValidArgsFunction: completeNames(o.customResourceNames),
+		RunE:              func(cmd *cobra.Command, args []string) error { return runInit(cmd, args, o, output) },
 	}
 	o.addScopeFlags(cmd)
 	addManifestOutputFlag(cmd, &output)

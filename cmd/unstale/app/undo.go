@@ -13,10 +13,8 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/internal/duration"
 	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
@@ -42,12 +40,13 @@ func newUndoCommand(global *globalOptions) *cobra.Command {
 which "kubectl get removals" lists. Otherwise, FILE is the undo file of a sweep,
 the log of one or more agents, or - for standard input.
 
-The input is not trusted. Only the resources and paths of the built-in presets,
-or of --config, are written, and only in the cluster and the objects that the
-records came from. Existing data is never overwritten, so this command is safe
-to repeat. It prints the content of each write, and asks for confirmation.
-Restored entries go back to their field managers, which takes the verb patch on
-the main resource, even for entries in its status.
+The input is not trusted. Only the resources and paths of the built-in presets
+and the agents' targets, or else of --config, are written, and only in the
+cluster and the objects that the records came from. Existing data is never
+overwritten, so this command is safe to repeat. It prints the content of each
+write, and asks for confirmation. Restored entries go back to their field
+managers, which takes the verb patch on the main resource, even for entries in
+its status.
 
 Deleted objects are created only with --create-objects. Root on any node can
 forge one in the history, so --since creates them only after it has shown each
@@ -55,7 +54,7 @@ manifest and asked. With --yes, or for more than ten objects, it writes them to
 an undo file instead, which you can review and then restore.
 
 The exit code is 1 if anything could not be restored.`,
-		Example: `  unstale undo --since 12h --node worker-7 --config configmap:unstale/unstale
+		Example: `  unstale undo --since 12h --node worker-7
   unstale undo unstale-undo-20260701T120000Z.jsonl`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: o.run,
@@ -103,8 +102,9 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	reports, reportsErr := client.FindReports(cmd.Context(), "") // undo works without them
+	scope := o.selectScope(cmd, cfg, reports)
 	if !hasFile {
-		if input, err = o.readHistory(cmd.Context(), client, cfg, reports, filter); err != nil {
+		if input, err = o.readHistory(cmd.Context(), client, scope, reports, filter); err != nil {
 			return err
 		}
 	}
@@ -136,11 +136,12 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 	}
 	plan := undo.NewPlan(cmd.Context(), client, input.records, undo.Options{
 		ClusterUID:         clusterUID,
-		Targets:            restorableTargets(cfg),
+		Targets:            scope.targets,
 		CreateObjects:      o.createObjects || !hasFile, // reviewObjects decides about those of the history
 		UnconfirmedObjects: input.unconfirmedObjects,
 	})
 	review := printer.Undo{Header: o.newHeader("Undo", client.Config().Host)}
+	review.AgentConfigurations = scope.sources
 	review.Warnings = slices.Concat(input.problems.Messages(), input.warnings, warnOfAgents(cmd.Context(), client, plan, reports, reportsErr))
 	if !hasFile {
 		o.reviewObjects(cmd, plan, &review)
@@ -269,9 +270,9 @@ func (o *undoOptions) readFile(cmd *cobra.Command, name string, selects func(*st
 }
 
 func (o *undoOptions) readHistory(
-	ctx context.Context, client *kube.Client, cfg *config.Config, reports []*v1alpha1.SweepReport, filter *recordFilter,
+	ctx context.Context, client *kube.Client, scope *undoScope, reports []*v1alpha1.SweepReport, filter *recordFilter,
 ) (*undoInput, error) {
-	report := cfg.Report.Name
+	report := scope.report
 	if report == "" {
 		return nil, usageErrorf("%s has an empty report.name, so its agents keep no history", o.configFile)
 	}
@@ -290,6 +291,7 @@ func (o *undoOptions) readHistory(
 		name:     fmt.Sprintf("the history of SweepReport %s since %s", report, since.UTC().Format(time.RFC3339)),
 		records:  history.Records,
 		problems: history.Problems,
+		warnings: scope.warnings,
 
 		unconfirmedObjects: history.UnconfirmedObjects,
 	}
@@ -309,8 +311,8 @@ func (o *undoOptions) readHistory(
 	if filter.outsideNamespace > 0 || slices.ContainsFunc(input.records, undo.IsRestorable) {
 		return input, nil
 	}
-	if len(input.records) == 0 && o.configFile == "" && len(input.warnings) == 0 {
-		input.warnings = []string{"if the agents have another report.name, pass their configuration with --config"}
+	if len(input.records) == 0 && o.configFile == "" && len(reports) == 0 {
+		input.warnings = append(input.warnings, "if the agents had another report.name, pass their configuration with --config")
 	}
 	if history.HasEarlier {
 		input.warnings = append(input.warnings, "the history also has earlier records; to include them, pass a longer --since")
@@ -365,13 +367,4 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, revie
 		return fmt.Errorf("left out %s", printer.Count(review.Withheld, "deleted object"))
 	}
 	return missingErr
-}
-
-// restorableTargets returns the targets that undo may write to. It excludes those that their preset only reports, because
-// they never remove anything. It keeps a target that the user has made report-only, perhaps after an incident.
-func restorableTargets(cfg *config.Config) []status.Target {
-	builtin := reportOnlyTargets()
-	return slices.DeleteFunc(cfg.StatusTargets(), func(t status.Target) bool {
-		return t.ReportOnly && slices.ContainsFunc(builtin, func(r scan.ReportOnly) bool { return r.Name == t.Name })
-	})
 }
