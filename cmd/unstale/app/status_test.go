@@ -165,14 +165,14 @@ func TestStatusAwaitsTheConfigMap(t *testing.T) {
 	status().expect(t, exitOK, ": Healthy")
 
 	f.applyConfigMap("agents", "unstale.yaml", after)
-	status().expect(t, exitAttention, ": Unknown", "not in effect yet on "+f.nodes[0]+", "+f.nodes[1], "Next step: Wait").expectAbsent(t, "PAUSED")
+	status().expect(t, exitAttention, ": Unknown", "has not reached the agents on "+f.nodes[0]+", "+f.nodes[1], "Next step: Wait").expectAbsent(t, "PAUSED")
 	load(f.nodes[0], after)
-	status().expect(t, exitAttention, "not in effect yet on "+f.nodes[1])
+	status().expect(t, exitAttention, "has not reached the agents on "+f.nodes[1])
 	load(f.nodes[1], after)
-	status().expect(t, exitOK).expectAbsent(t, "not in effect")
+	status().expect(t, exitOK).expectAbsent(t, "has not reached")
 
 	f.applyConfigMap("agents", "unstale.yaml", "not: [YAML")
-	status().expect(t, exitAttention, "not in effect yet")
+	status().expect(t, exitAttention, "has not reached")
 	f.forbidConfigMap()
 	status().expect(t, exitOK, "Warning: cannot tell whether the agents have loaded", "lacks this rule")
 }

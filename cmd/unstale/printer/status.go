@@ -76,7 +76,7 @@ func (s *Status) AwaitConfiguration(nodes []string) {
 	if s.Health == v1alpha1.Healthy {
 		result.Message = ""
 	}
-	result.AddMessage(v1alpha1.Pending, "the last change of the ConfigMap is not in effect yet on "+joinNames(nodes))
+	result.AddMessage(v1alpha1.Pending, "the last change of the ConfigMap has not reached the agents on "+joinNames(nodes))
 	s.Health, s.Reason, s.Message = result.State.Health(), result.State, result.Message
 }
 

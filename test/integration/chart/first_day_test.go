@@ -69,7 +69,7 @@ func TestFirstDay(t *testing.T) {
 	d.upgrade()
 	d.deliverConfig()
 	d.waitFor(0, "PAUSED: Agents remove nothing, because", "status")
-	d.waitFor(0, "4 to restore|5 to restore", "undo", "--since=1h", "--create-objects", "--dry-run")
+	d.waitFor(0, "4 to restore", "undo", "--since=1h", "--create-objects", "--dry-run")
 	next := regexp.MustCompile(`Restore the file: +unstale (.*)`).FindStringSubmatch(d.expect(1, "undo", "--since=1h", "--create-objects", "--yes"))
 	if next == nil {
 		t.Fatal("undo has written no file for the object")

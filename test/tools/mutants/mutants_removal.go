@@ -44,7 +44,7 @@ var removalMutants = []mutant{
 	{"--node does not vouch for a prefix", sweep, "TestNamedNodes",
 		"status/sweep/decide.go", "(!o.WasNode || item.Truncated)", "(!o.WasNode && len(target.Nodes) == 0 || item.Truncated)"},
 	{"--node keeps the items of other nodes", sweep, "TestNamedNodes",
-		"status/sweep/read.go", "snap.items = r.selectNamed(snap.items)", ""},
+		"status/sweep/read.go", "case !isSelected(it):", "case !isSelected(it) && false:"},
 	{"--node counts unseen names for maxStale", sweep, "TestNamedNodes",
 		"status/sweep/hold.go", "it.decision == neverSeen ||", "false ||"},
 	{"a truncated name was once a Node", sweep, "TestClassify",

@@ -267,8 +267,9 @@ spec:
                         change to its configuration file.
                       type: boolean
                     configHash:
-                      description: ConfigHash is the first 12 hex digits of the SHA-256
-                        hash of the configuration in use.
+                      description: ConfigHash identifies the configuration file in
+                        use, apart from its comments, its layout, gossip and http.
+                        unstale validate prints it.
                       type: string
                     generation:
                       description: Generation is the number of configurations that
