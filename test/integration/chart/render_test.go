@@ -412,8 +412,8 @@ func TestInvalidValues(t *testing.T) {
 			wantErr: "patches Nodes",
 		},
 		{
-			name:    "days in an optional duration",
-			values:  "config: {nodeRecovery: {prune: {after: 1d}}}",
+			name:    "words in an optional duration",
+			values:  "config: {nodeRecovery: {prune: {after: 1 day}}}",
 			wantErr: "prune/after",
 		},
 		{
