@@ -34,7 +34,8 @@ type Config struct {
 	Paused bool `json:"paused,omitempty"`
 	// SweepInterval is the period between sweeps of a target, from 1s to 24h. Defaults to 5m.
 	SweepInterval duration.Duration `json:"sweepInterval"`
-	// GracePeriod is how long an entry or object must be stale before it is removed, from 1s to 1h. Defaults to 1m.
+	// GracePeriod is how long an entry or object must be stale before it is removed, from 1s to 1h. Defaults to 1m. A preset
+	// can set a longer one for a target.
 	GracePeriod duration.Duration `json:"gracePeriod"`
 	// MaxStale is the share of a resource's nodes, or of a target's objects, that can be stale before agents wait for an hour.
 	// At least five must be stale. Agents also wait if they see the number of Nodes drop by as much within an hour. It ranges
