@@ -77,10 +77,11 @@ func (c *appliedConfig) reportSettings() report.Settings {
 // returns when ctx is done, or with an error if a configuration cannot be applied.
 func (a *Agent) runConfigs(ctx context.Context) error {
 	configReloader := &reloader{
-		file:     a.opts.ConfigFile,
-		interval: a.opts.reloadInterval,
-		log:      a.log.Named("configuration"),
-		onError:  a.setConfigError,
+		file:         a.opts.ConfigFile,
+		interval:     a.opts.reloadInterval,
+		log:          a.log.Named("configuration"),
+		onError:      a.setConfigError,
+		onEquivalent: a.setEquivalentConfig,
 	}
 	next := a.config.Load().Config
 	for ctx.Err() == nil {
@@ -156,6 +157,14 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	return cfg, nil
 }
 
+// setEquivalentConfig publishes the hash of a file that changes nothing, so that unstale status sees that it has been loaded.
+func (a *Agent) setEquivalentConfig(next *config.Config) {
+	cfg := *a.config.Load()
+	cfg.Config = next
+	a.config.Store(&cfg)
+	a.publishConfig()
+}
+
 // setConfigError publishes that the configuration file was rejected, or with nil, that it is valid again.
 func (a *Agent) setConfigError(err error) {
 	a.mu.Lock()
@@ -187,6 +196,8 @@ type reloader struct {
 	log      *zap.Logger
 	// onError is called with each new error, and with nil once the file is valid again.
 	onError func(error)
+	// onEquivalent is called with a file that need not be applied.
+	onEquivalent func(*config.Config)
 
 	lastData []byte // nil if the file could not be read
 	lastErr  string // empty if the file was valid
@@ -245,7 +256,8 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 		r.log.Warn("a change of kernel.stateDir takes effect when the agent is restarted")
 		next.Kernel.StateDir = current.Kernel.StateDir
 	}
-	if reflect.DeepEqual(next, current) {
+	if next.IsEquivalentTo(current) {
+		r.onEquivalent(next)
 		return nil // applying it would restart the grace periods
 	}
 	return next

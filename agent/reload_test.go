@@ -19,7 +19,7 @@ const minimalConfig = "apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguratio
 // the configuration in it.
 func newTestReloader(t *testing.T, options string) (*reloader, *config.Config) {
 	t.Helper()
-	r := &reloader{file: filepath.Join(t.TempDir(), "config.yaml"), log: zap.NewNop()}
+	r := &reloader{file: filepath.Join(t.TempDir(), "config.yaml"), log: zap.NewNop(), onEquivalent: func(*config.Config) {}}
 	writeFile(t, r.file, minimalConfig+options)
 	cfg, err := config.Load(r.file)
 	if err != nil {
@@ -52,7 +52,7 @@ func TestReload(t *testing.T) {
 		{name: "change before the first poll", options: "gracePeriod: 30s", want: "applied 30s"},
 		{name: "comment", options: "# comment\ngracePeriod: 30s"},
 		{name: "name without a target", options: "enforce: [typo]", want: "rejected, paused 30s"},
-		{name: "different error", options: "gracePeriod: 30d", want: "rejected"}, // "d" is not a unit
+		{name: "different error", options: "gracePeriod: 30d", want: "rejected"}, // too long
 		{name: "previous file", options: "gracePeriod: 30s", want: "valid, applied 30s"},
 		{name: "missing file", deleteFile: true, want: "rejected, paused 30s"},
 		{name: "restored file", options: "gracePeriod: 30s", want: "valid, applied 30s"},

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"reflect"
 )
 
 // Hash identifies the content of a configuration file, whatever its comments, its layout and the order of its keys. It leaves
@@ -18,6 +19,13 @@ func (h Hash) String() string { return hex.EncodeToString(h[:]) }
 
 // Hash returns the hash of the file that c was parsed from.
 func (c *Config) Hash() Hash { return c.hash }
+
+// IsEquivalentTo reports whether two files have the same effect, for example because one spells out a default.
+func (c *Config) IsEquivalentTo(other *Config) bool {
+	sameFile := *other
+	sameFile.hash = c.hash
+	return reflect.DeepEqual(c, &sameFile)
+}
 
 // HashOf returns the hash of a file, which may have fields that this version does not know. It fails if the file is not YAML.
 func HashOf(data []byte) (Hash, error) {

@@ -120,7 +120,7 @@ func TestReloadWithoutChangeKeepsGracePeriod(t *testing.T) {
 		node := f.startCluster(1)[0]
 		f.addStaleEntries("deleted")
 		f.advance(gracePeriod / 2)
-		f.writeConfig(node, "# a comment\npaused: false")
+		f.agents[node].want.ConfigHash = f.writeConfig(node, "# a comment\npaused: false").Hash().String()
 		f.eventually(gracePeriod/2+3*time.Second, f.hasNoEntries("deleted"), f.listsAgents())
 	})
 }

@@ -139,7 +139,7 @@ func (f *fixture) reconfigure(node, extra string) {
 		next = new(*p.config)
 		next.Paused = true
 	}
-	if next.Hash() != p.config.Hash() || next.Paused != p.config.Paused {
+	if !next.IsEquivalentTo(p.config) {
 		p.want.Generation++
 	}
 	p.config, p.want.ConfigHash, p.want.Paused = next, next.Hash().String(), next.Paused
