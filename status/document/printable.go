@@ -10,13 +10,21 @@ import (
 
 // Printable escapes control characters, line breaks, bidirectional marks and unusual spaces as \uXXXX, for output to a
 // terminal. It replaces invalid UTF-8, and preserves the meaning of compact JSON.
-func Printable(text string) string {
-	if utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }) {
+func Printable(text string) string { return escape(text, unicode.IsPrint) }
+
+// PrintableASCII is like Printable, but escapes all other characters too. JSON then keeps its meaning in any code page, such as the
+// one with which Windows PowerShell decodes the output of a program before it saves that.
+func PrintableASCII(text string) string {
+	return escape(text, func(r rune) bool { return r >= ' ' && r <= '~' })
+}
+
+func escape(text string, keep func(rune) bool) string {
+	if utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !keep(r) }) {
 		return text
 	}
 	var b strings.Builder
 	for _, r := range text {
-		if unicode.IsPrint(r) {
+		if keep(r) {
 			b.WriteRune(r)
 			continue
 		}

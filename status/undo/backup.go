@@ -140,7 +140,7 @@ func (w *backupWriter) failure() error {
 func (w *backupWriter) add(ctx context.Context, item *status.Item, record *status.UndoRecord, err error) {
 	var line, member bytes.Buffer
 	if err == nil {
-		err = encodeRecords(&line, *record)
+		err = encodeRecord(&line, *record)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()

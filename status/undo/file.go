@@ -7,9 +7,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 )
 
 // The limits of an undo file, which Read must hold in memory. A Writer keeps to them, so that whatever it writes can be read.
@@ -76,11 +78,13 @@ func (w *Writer) Write(records ...status.UndoRecord) error {
 	}
 	counted := w.counted
 	for _, record := range records {
-		start := lines.Len()
-		if err := encodeRecords(&lines, record); err != nil {
+		var encoded bytes.Buffer
+		if err := encodeRecord(&encoded, record); err != nil {
 			return err
 		}
-		if err := counted.add(lines.Len() - start); err != nil {
+		line := document.PrintableASCII(strings.TrimSuffix(encoded.String(), "\n")) + "\n"
+		lines.WriteString(line)
+		if err := counted.add(len(line)); err != nil {
 			return fmt.Errorf("the undo file is full: %w; remove the rest with another sweep", err)
 		}
 	}
@@ -103,15 +107,10 @@ func (w *Writer) Write(records ...status.UndoRecord) error {
 	return err
 }
 
-func encodeRecords(out *bytes.Buffer, records ...status.UndoRecord) error {
+func encodeRecord(out *bytes.Buffer, record status.UndoRecord) error {
 	encoder := json.NewEncoder(out)
 	encoder.SetEscapeHTML(false)
-	for i := range records {
-		if err := encoder.Encode(&records[i]); err != nil {
-			return err
-		}
-	}
-	return nil
+	return encoder.Encode(&record)
 }
 
 func syncRegularFile(out io.Writer) error {

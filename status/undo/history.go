@@ -185,7 +185,7 @@ func (h *History) enqueue(reason verdict.Reason, record status.UndoRecord) bool 
 	record.Manifest = nil // it belongs in a backup
 	object := objectName(record.Object.Namespace, record.Object.Name)
 	var line bytes.Buffer
-	if err := encodeRecords(&line, record); err != nil || line.Len() > maxRecordBytes || h.queuedBytes+line.Len() > maxQueuedBytes {
+	if err := encodeRecord(&line, record); err != nil || line.Len() > maxRecordBytes || h.queuedBytes+line.Len() > maxQueuedBytes {
 		h.opts.Logger.Warn("a removal is left out of the history, because its record is too large or too many are waiting",
 			zap.String("target", record.Target), zap.String("object", object), zap.String("key", record.Node), zap.Error(err))
 		return false

@@ -1,6 +1,7 @@
 package undo
 
 import (
+	"bytes"
 	"encoding/binary"
 	"encoding/json"
 	"io"
@@ -11,6 +12,7 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf16"
+	"unicode/utf8"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
@@ -170,4 +172,21 @@ func TestWriterKeepsToLimits(t *testing.T) {
 	if w := NewWriter(io.Discard); w.Write(record) == nil || !w.Empty() {
 		t.Error("a record above the limit was written")
 	}
+}
+
+// TestFileIsASCII verifies that a file survives a shell that decodes it in another code page.
+func TestFileIsASCII(t *testing.T) {
+	const value = "héllo 🙂"
+	var file bytes.Buffer
+	record := status.UndoRecord{TypeMeta: status.UndoRecordType, Entries: []status.RemovedEntry{{Value: json.RawMessage(`"` + value + `"`)}}}
+	framework.Equal(t, NewWriter(&file).Write(record), nil)
+	framework.Equal(t, utf8.RuneCount(file.Bytes()), file.Len())
+
+	read, err := Read(&file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got string
+	framework.Equal(t, json.Unmarshal(read.Records[0].Entries[0].Value, &got), nil)
+	framework.Equal(t, got, value)
 }

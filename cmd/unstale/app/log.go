@@ -32,16 +32,16 @@ func newLogger(w io.Writer, format string, level zapcore.Level) *zap.Logger {
 	return zap.New(zapcore.NewCore(encoder, sink, level))
 }
 
-// escapingWriter replaces unprintable characters with JSON escapes, so that untrusted names cannot forge log lines or
-// control a terminal. zap itself does not escape C1 controls, bidirectional overrides or the message of a console
-// entry.
+// escapingWriter replaces all but printable ASCII with JSON escapes, so that untrusted names cannot forge log lines or
+// control a terminal, and undo records survive any code page. zap itself does not escape C1 controls, bidirectional overrides or the
+// message of a console entry.
 type escapingWriter struct {
 	out io.Writer
 }
 
 // Write writes p, which must be one complete log entry, as a single line.
 func (w escapingWriter) Write(p []byte) (int, error) {
-	line := document.Printable(strings.TrimSuffix(string(p), "\n"))
+	line := document.PrintableASCII(strings.TrimSuffix(string(p), "\n"))
 	if _, err := io.WriteString(w.out, line+"\n"); err != nil {
 		return 0, err
 	}

@@ -28,8 +28,8 @@ func TestConsoleLogFormat(t *testing.T) {
 // and that it can still be decoded for undo.
 func TestLogEscapesUntrustedText(t *testing.T) {
 	// A line break, two forms of the sequence that clears the screen, DEL, a right-to-left override, and an invisible
-	// character above U+FFFF, which JSON escapes as a surrogate pair.
-	const hostile = "a\r\ninfo forged\x1b[2J\u009b2J\x7f\u202e\U000e0001"
+	// character above U+FFFF, which JSON escapes as a surrogate pair. Another code page would garble the last one.
+	const hostile = "a\r\ninfo forged\x1b[2J\u009b2J\x7f\u202e\U000e0001é"
 	for _, format := range []string{logFormatJSON, logFormatConsole} {
 		t.Run(format, func(t *testing.T) {
 			var out strings.Builder
@@ -37,7 +37,7 @@ func TestLogEscapesUntrustedText(t *testing.T) {
 			log.Info(hostile, zap.String("key", hostile), zap.Error(errors.New(hostile)), zap.Reflect("undo", []string{hostile}))
 
 			line, terminated := strings.CutSuffix(out.String(), "\n")
-			if !terminated || strings.ContainsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }) {
+			if !terminated || strings.ContainsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) || r > unicode.MaxASCII }) {
 				t.Fatalf("got %q, want one line of printable characters", out.String())
 			}
 

@@ -7,7 +7,7 @@ var inputMutants = []mutant{
 	{"input: a record in another encoding is not restored", undo, "TestReadDamagedLog",
 		"status/undo/read.go", "!utf8.Valid(line) || ", "!utf8.Valid(nil) || "},
 	{"input: a sweep saves no more than undo reads", undo, "TestWriterKeepsToLimits",
-		"status/undo/file.go", "lines.Len() - start); err != nil", "lines.Len() - start); false"},
+		"status/undo/file.go", "len(line)); err != nil", "len(line)); false"},
 	{"input: an invisible character does not change a key", "./gossip", "TestParseKeys",
 		"gossip/keys.go", "!unicode.IsPrint(r) && ", "!unicode.IsPrint(r) && false && "},
 	{"input: another client's object does not count as restored", cli, "TestUndoCreatesObjectsConcurrently",
