@@ -69,6 +69,8 @@ func TestListsThatRepeatNodes(t *testing.T) {
 		"the same checks":           {path: "results", items: []string{`"check": "dns", "state": "ok"`, `"check": "mtu", "state": "ok"`}, want: true},
 		"a condition twice":         {path: "conditions", items: []string{ready, synced}, extra: `"node": "n1", ` + ready},
 		"history of conditions":     {path: "conditionHistory", items: []string{ready, synced}},
+		"the same upgrades":         {path: "nodes", items: []string{`"version": "1", "endedAt": "a"`, `"version": "2", "endedAt": "b"`}},
+		"backups":                   {path: "backups", items: []string{`"day": "mon"`, `"day": "tue"`}},
 		"conditions of pods":        {path: "conditions", items: []string{ready + `, "podName": "web-#"`, synced + `, "podName": "web-#"`}},
 		"named workloads":           {path: "vms", items: []string{`"name": "a-#", "size": "small"`, `"name": "b-#", "size": "large"`}},
 		"members of a database":     {path: "topology", items: []string{`"dns": "a-#", "role": "primary"`, `"dns": "b-#", "role": "standby"`}},

@@ -62,10 +62,10 @@ func Find(ctx context.Context, client *kube.Client, resource kube.APIResource, s
 	for i := range locations {
 		if l := &locations[i]; l.needsStorageCheck() {
 			l.StorageRisk, l.StorageCheckFailed = storageRisk(owners(), resource)
-			l.Holds = t.ownerships[l.place].holds(l.Path)
+			l.Holds = t.ownerships[l.place].holds(resource, l.Path)
 		}
 	}
-	return FindResult{Resource: resource, Locations: locations, OtherFields: t.otherFields(locations), Complete: !t.incomplete}, ctx.Err()
+	return FindResult{Resource: resource, Locations: mergeConditions(locations), OtherFields: t.otherFields(locations), Complete: !t.incomplete}, ctx.Err()
 }
 
 var configMaps = corev1.SchemeGroupVersion.WithResource("configmaps")

@@ -65,6 +65,8 @@ type Location struct {
 
 	place  place    // zero for a pattern
 	wanted *finding // of query.node, or nil
+
+	otherPrefixes, otherSuffixes []string // see mergeConditions
 }
 
 func (l *Location) isObject() bool { return l.NodeName != nil }
@@ -86,7 +88,11 @@ func (l *Location) Pattern() string {
 	if l.Prefix+l.Suffix == "" {
 		return ""
 	}
-	return "^" + regexp.QuoteMeta(l.Prefix) + "(.+)" + regexp.QuoteMeta(l.Suffix) + "$"
+	name := "(.+)"
+	if len(l.otherSuffixes) > 0 {
+		name = "(.+?)" // leaves the longest suffix out of the name
+	}
+	return "^" + anyOf(l.Prefix, l.otherPrefixes) + name + anyOf(l.Suffix, l.otherSuffixes) + "$"
 }
 
 // Unsupported returns why no target is generated for the location in the resource, or "" if one is.
@@ -122,7 +128,7 @@ func (l *Location) Describe(resource kube.APIResource) string {
 	if l.Ambiguous { // another location has the same path
 		path += "[]." + l.NodeField
 	}
-	if l.Pattern() != "" && !l.InMetadata() { // so can one with another pattern
+	if l.isConditionPattern() && l.otherPrefixes == nil && l.otherSuffixes == nil { // so can one with another pattern
 		path += "[" + l.Prefix + "*" + l.Suffix + "]"
 	}
 	switch {

@@ -14,6 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/objects"
 )
 
@@ -41,6 +42,8 @@ type ownership struct {
 	// labels has the values of each label that all objects have, and that could be part of a selector.
 	labels  map[string]sets.Set[string]
 	reasons sets.Set[verdict.Reason]
+	// hasRecords is true if an object is the record of a finished task, such as a backup, which its owner keeps on purpose.
+	hasRecords bool
 }
 
 type ownerID struct {
@@ -70,6 +73,7 @@ func newOwnership(first *object) *ownership {
 
 // add records an object of the given node.
 func (o *ownership) add(obj *object, node string) {
+	o.hasRecords = o.hasRecords || obj.isFinished()
 	for key, values := range o.labels {
 		value := obj.Metadata.Labels[key]
 		isUsable := value != "" && indexWord(value, node) < 0 && len(validation.IsValidLabelValue(value)) == 0
@@ -96,10 +100,15 @@ func (o *ownership) add(obj *object, node string) {
 // ownerKind matches the kinds that a target can list. An owner reference can hold any text.
 var ownerKind = regexp.MustCompile(`^[A-Z][A-Za-z0-9-]*$`)
 
+// dataKind matches the kinds that probably stand for data. Anti-affinity also gives their owner one object on each node.
+var dataKind = regexp.MustCompile(`Backup|Snapshot|Restore|Replica|Volume|Disk|Drive|Stor`)
+
 // holds picks the owners that a target can ignore. One that has objects on a single node may stand for that node, as a pod or
 // a machine does, and takes them along. One with several objects on a node places workloads. So may one whose objects learn their
-// node only later, in the status. path is that of the location.
-func (o *ownership) holds(path string) Holds {
+// node only later, in the status. Built-in kinds run workloads. path is that of the location in the resource.
+func (o *ownership) holds(resource kube.APIResource, path string) Holds {
+	runsWorkloads := !resource.IsCustom() && resource.Group != ""
+	needsReview := o.hasRecords || runsWorkloads || dataKind.MatchString(resource.Kind) || IsRegisteredNodeField(path)
 	all, spansNodes, excluded := sets.New[metav1.GroupKind](), sets.New[metav1.GroupKind](), sets.New[metav1.GroupKind]()
 	ownerNames := sets.New[string]()
 	for id, d := range o.owners {
@@ -110,7 +119,7 @@ func (o *ownership) holds(path string) Holds {
 		}
 		isValid := ownerKind.MatchString(id.kind.Kind) && (id.kind.Group == "" || len(validation.IsDNS1123Subdomain(id.kind.Group)) == 0)
 		isNodeOrPod := id.kind.Group == "" && (id.kind.Kind == "Node" || id.kind.Kind == "Pod")
-		if d.count > len(d.nodes) || !isValid || isNodeOrPod || IsRegisteredNodeField(path) {
+		if d.count > len(d.nodes) || !isValid || isNodeOrPod || needsReview {
 			excluded.Insert(id.kind)
 		}
 	}

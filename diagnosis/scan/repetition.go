@@ -13,7 +13,11 @@ import (
 const maxItemFields = 32
 
 // workloadWord matches a path or a field that is about workloads or past events, such as status.replicas and podName.
-var workloadWord = regexp.MustCompile(`(^|[._])(pod|replica|instance|member|shard|role|history|event)|Pod|Replica|Instance|Member|Shard|Role|History|Event`)
+var workloadWord = regexp.MustCompile(`(^|[._])(pod|replica|instance|member|shard|role|history|event|backup|snapshot|upgrade)|` +
+	`Pod|Replica|Instance|Member|Shard|Role|History|Event|Backup|Snapshot|Upgrade`)
+
+// historyField matches a field whose values tell apart what has happened on a node, and not its aspects.
+var historyField = regexp.MustCompile(`^(phase|state|status|result)$|(^|\.)(date|time|version|revision)|Date|Time|Version|Revision|At$`)
 
 // listItem holds the strings of one item of a list, by their dotted paths within it.
 type listItem map[string]string
@@ -43,8 +47,8 @@ func (n *nodeNames) describesNodes(path string, items []listItem, fields []strin
 	}
 	return slices.ContainsFunc(fields, func(field string) bool {
 		values := valuesByNode(items, nodeField, field)
-		isOutcome := slices.Contains([]string{"phase", "state", "status", "result"}, field)
-		return !isOutcome && len(values) > 1 && !slices.ContainsFunc(values, func(v sets.Set[string]) bool { return !v.Equal(values[0]) })
+		differsFromFirst := func(v sets.Set[string]) bool { return !v.Equal(values[0]) }
+		return !historyField.MatchString(field) && len(values) > 1 && !slices.ContainsFunc(values, differsFromFirst)
 	})
 }
 

@@ -69,12 +69,24 @@ func TestHolds(t *testing.T) {
 			}
 			s := surveyObjects(t, objects...)
 			l := s.locations(initQuery)[0]
-			h := s.ownerships[l.place].holds(l.Path)
-			framework.Equal(t, s.ownerships[l.place].holds(statusNodeNamePath).Parents, nil)
+			h := s.ownerships[l.place].holds(widgetResource, l.Path)
+			framework.Equal(t, s.ownerships[l.place].holds(widgetResource, statusNodeNamePath).Parents, nil)
+			backups, deployments := widgetResource, widgetResource
+			backups.Kind, deployments.Group = "WidgetBackup", "apps"
+			framework.Equal(t, s.ownerships[l.place].holds(backups, l.Path).Parents, nil)
+			framework.Equal(t, s.ownerships[l.place].holds(deployments, l.Path).Parents, nil)
 			if len(h.Parents)+len(h.OtherOwners) == 0 {
 				h.Selector = "" // it is not used
 			}
 			framework.Equal(t, fmt.Sprintf("%v %s %v", h.Parents, h.Selector, h.OtherOwners), tc.want)
 		})
 	}
+}
+
+func TestOwnerOfFinishedObjectsIsNotIgnored(t *testing.T) {
+	const object = `{"metadata": {"name": "x", "labels": {"app": "c"}, "ownerReferences": [{"apiVersion": "v1", "kind": "Run", "name": "a"}]},
+		"spec": {"nodeName": %q}, "status": {"phase": %q}}`
+	s := surveyObjects(t, fmt.Sprintf(object, "n1", "Running"), fmt.Sprintf(object, "n2", "Completed"))
+	l := s.locations(initQuery)[0]
+	framework.Equal(t, s.ownerships[l.place].holds(widgetResource, l.Path).Parents, nil)
 }

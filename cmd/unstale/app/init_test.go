@@ -291,7 +291,7 @@ func TestInitForSeveralResources(t *testing.T) {
 	r := runCLI(t, "init", name(parents), name(children), name(parents), "--kubeconfig", f.kubeconfig).expect(t, exitOK,
 		"#   spec.leader\n", "leave out some node names", "\n  labelSelector: app=cache\n", `#   ignoreOwnerKinds: [{group: "example.com", kind: "Disk"}]`)
 	f.config = writeFile(t, strings.Replace(r.stdout, "\nenforce: []\n", "\nenforce: ['*']\ngracePeriod: 1s\n", 1))
-	framework.Equal(t, len(f.run("plan", "-o", "json").decodePlan(t)), 4)
+	framework.Equal(t, len(f.run("plan", "-o", "json").decodePlan(t)), 3)
 	f.expectScan(0, 6) // each is now unverified, and none is also discovered
 
 	f.sweep("--node=gone-1").expect(t, exitFailed, "OwnerExists")

@@ -2,6 +2,7 @@ package printer
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -142,6 +143,8 @@ func (g *generatedConfig) addResource(found *scan.FindResult, isOneOfSeveral boo
 	}
 }
 
+var notInLabel = regexp.MustCompile(`[^a-z0-9]`)
+
 func (g *generatedConfig) addTarget(resource kube.APIResource, location *scan.Location) {
 	g.possiblyStale.Insert(location.PossiblyStale...)
 	g.inUse += len(location.Unrelated)
@@ -152,10 +155,8 @@ func (g *generatedConfig) addTarget(resource kube.APIResource, location *scan.Lo
 		return
 	}
 
-	suffix := "-status"
-	if location.InMetadata() {
-		suffix = "-" + strings.TrimPrefix(location.Path, "metadata.")
-	}
+	field := location.Path[strings.LastIndex(location.Path, ".")+1:]
+	suffix := "-" + notInLabel.ReplaceAllString(strings.ToLower(field), "")
 	writeLocationComment(&g.entries, location)
 	g.startTarget(&g.entries, "", resource, suffix)
 	g.entries.Printf("  paths:\n  - path: %s\n", location.Path)
@@ -169,8 +170,7 @@ func (g *generatedConfig) addTarget(resource kube.APIResource, location *scan.Lo
 
 // startTarget writes a unique name and the resource. prefix starts each line.
 func (g *generatedConfig) startTarget(out *Buffer, prefix string, resource kube.APIResource, suffix string) {
-	const maxBaseLength = 45 // leaves room for the suffixes within a DNS label
-	base := strings.TrimRight(resource.Resource[:min(len(resource.Resource), maxBaseLength)], "-") + suffix
+	base := strings.TrimRight(fmt.Sprintf("%.40s%.19s", resource.Resource, suffix), "-") // leaves room for a number within a DNS label
 	name := base
 	for i := 2; slices.Contains(g.names, name); i++ {
 		name = fmt.Sprintf("%s-%d", base, i)
@@ -191,7 +191,8 @@ func writeObjectSettings(out *Buffer, location *scan.Location) {
 	out.Printf("  nodeName: {%s}\n", formatNodeName(location.NodeName))
 	if len(holds.Parents) > 0 {
 		selector = append(selector, holds.Selector)
-		out.Printf("  # An owner would keep its objects. Remove ignoreOwnerKinds if it cleans up by\n  # itself, or would not create an object again when the node returns.\n")
+		out.Printf("  # An owner would keep its objects. Remove ignoreOwnerKinds if they stand for\n" +
+			"  # data, if it cleans up by itself, or if it would not create them again.\n")
 		out.Printf("  ignoreOwnerKinds: [%s]\n", formatKinds(holds.Parents))
 		if holds.SelectsInstances {
 			out.Printf("  # This lists today's values. Add those of any later owner.\n")

@@ -13,7 +13,7 @@
 #
 # Only for unattended use: copy the targets into the Helm chart's config value,
 # review what the agents report, and then add these names to enforce:
-#   volumesets-status
+#   volumesets-placements
 # Add "trusted: true" to a target only if all its names are this cluster's nodes,
 # and no entry is needed once its node is gone.
 #
@@ -25,7 +25,7 @@ entries:
 # Possibly stale:
 #   ip-10-0-90-34.eu-central-1.compute.internal
 #   ip-10-0-91-34.eu-central-1.compute.internal
-- name: volumesets-status
+- name: volumesets-placements
   resource: {group: acme.io, version: v1, resource: volumesets}
   paths:
   - path: status.placements
