@@ -196,7 +196,7 @@ test-release: ## Build the release twice for another owner, compare the builds, 
 
 # setpriv tears the cluster down even if make is killed.
 e2e: ## Test the chart on three local nodes with real kubelets (requires root; ARGS="-test.run Name")
-	@test/tools/preflight.sh go jq $(KERNEL_TOOLS)
+	@test/tools/preflight.sh go $(KERNEL_TOOLS)
 	@$(MAKE) --no-print-directory image chart TAG= ARCHITECTURES="$$(go env GOHOSTARCH)"
 	@exec setpriv --pdeathsig TERM test/e2e/run.sh $(ARCHIVE) bin/unstale-0.0.0-dev.tgz $(ARGS)
 

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Checks the prerequisites of a build or test run before it starts:
 #
-#   preflight.sh [linux] [go] [cc] [make] [promtool] [chromium] [ipset] [conntrack] [iptables] [nft] [containerd] [ip] [jq] [root] [wine] [buildah] [registry] [bpftool] [qemu]
+#   preflight.sh [linux] [go] [cc] [make] [promtool] [chromium] [ipset] [conntrack] [iptables] [nft] [containerd] [ip] [root] [wine] [buildah] [registry] [bpftool] [qemu]
 #
 # As root on Debian or Ubuntu it installs the missing packages. Otherwise it prints a command that provides them.
 set -eu
@@ -76,11 +76,6 @@ need_containerd() {
 # Kernel tests create network namespaces and links with it.
 need_ip() {
 	command -v ip >/dev/null || missing="$missing iproute2"
-}
-
-# The end-to-end tests run the documented command that turns a log into an undo file.
-need_jq() {
-	command -v jq >/dev/null || missing="$missing jq"
 }
 
 need_root() {
