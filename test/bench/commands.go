@@ -94,8 +94,11 @@ func (s commandsShape) measure(ctx context.Context, r *runner) (err error) {
 
 		for i, command := range commands {
 			m, output, err := r.measureCommand(ctx, slices.Concat(command.args, []string{"--kubeconfig", c.server.Kubeconfig})...)
-			if err != nil || !strings.Contains(output, command.want) {
-				return fmt.Errorf("unstale %s: want %q in the output: %w\n%.2000s", command.args[0], command.want, err, output)
+			if err != nil {
+				return err
+			}
+			if !strings.Contains(output, command.want) {
+				return fmt.Errorf("unstale %s: want %q in the output:\n%.2000s", command.args[0], command.want, output)
 			}
 			if command.args[0] == "sweep" {
 				m.wall -= commandsGracePeriod
@@ -161,11 +164,11 @@ func (f *resourcesFixture) listEverything(ctx context.Context) error {
 	return errors.Join(nodesErr, err)
 }
 
-// measureCommand runs unstale, and returns its time, its peak memory and its combined output.
+// measureCommand runs unstale, and returns its time, its peak memory and its standard output.
 func (r *runner) measureCommand(ctx context.Context, args ...string) (measurement, string, error) {
-	var output bytes.Buffer
+	var stdout, stderr bytes.Buffer
 	cmd := newIsolatedCommand(ctx, r.tempDir, r.unstale, args...)
-	cmd.Stdout, cmd.Stderr = &output, &output
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	start := time.Now()
 	if err := cmd.Start(); err != nil {
 		return measurement{}, "", fmt.Errorf("start unstale: %w", err)
@@ -173,5 +176,9 @@ func (r *runner) measureCommand(ctx context.Context, args ...string) (measuremen
 	// ru_maxrss would be wrong here: a child inherits the value of its parent, and this command's value is large.
 	stopTracking := trackMemory(cmd.Process.Pid, peakRSS, 5*time.Millisecond)
 	err := cmd.Wait()
-	return measurement{wall: time.Since(start), memory: stopTracking()}, output.String(), err
+	result := measurement{wall: time.Since(start), memory: stopTracking()}
+	if err != nil {
+		return measurement{}, "", fmt.Errorf("run unstale %q: %w: %.2000s", args, err, &stderr)
+	}
+	return result, stdout.String(), nil
 }

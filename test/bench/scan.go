@@ -200,19 +200,10 @@ func (s scanCluster) populate(ctx context.Context, c *cluster) error {
 
 // measureOneScan runs unstale without a subcommand. It fails unless the scan finds exactly what populate has planted.
 func (r *runner) measureOneScan(ctx context.Context, c *cluster, host string) (measurement, error) {
-	var stdout, stderr bytes.Buffer
-	cmd := newIsolatedCommand(ctx, r.tempDir, r.unstale, "--kubeconfig", c.server.Kubeconfig, "--server", host, "-o", "json")
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	start := time.Now()
-	if err := cmd.Start(); err != nil {
-		return measurement{}, fmt.Errorf("start unstale: %w", err)
-	}
-	// ru_maxrss would be wrong here: a child inherits the value of its parent, and this command's value is large.
-	stopTracking := trackMemory(cmd.Process.Pid, peakRSS, 5*time.Millisecond)
-	err := cmd.Wait()
-	result := measurement{wall: time.Since(start), memory: stopTracking()}
+	result, stdout, err := r.measureCommand(ctx, "--kubeconfig", c.server.Kubeconfig, "--server", host, "-o", "json")
 	if err != nil {
-		return measurement{}, fmt.Errorf("run unstale: %w: %s", err, &stderr)
+		return measurement{}, err
 	}
 
 	var found struct {
@@ -220,7 +211,7 @@ func (r *runner) measureOneScan(ctx context.Context, c *cluster, host string) (m
 		PossiblyStale []struct{ Names []string }
 		NotChecked    []any
 	}
-	if err := json.Unmarshal(stdout.Bytes(), &found); err != nil {
+	if err := json.Unmarshal([]byte(stdout), &found); err != nil {
 		return measurement{}, fmt.Errorf("decode the scan's output: %w", err)
 	}
 	ok := len(found.Nodes) == scanDeletedNodes && len(found.PossiblyStale) == scanStaleCRDs && len(found.NotChecked) == 0
@@ -232,7 +223,7 @@ func (r *runner) measureOneScan(ctx context.Context, c *cluster, host string) (m
 	}
 	if !ok {
 		return measurement{}, fmt.Errorf("want %d nodes with pods, and %d stale locations; got %d and %d, and not checked: %v\n%.2000s",
-			scanDeletedNodes, scanStaleCRDs, len(found.Nodes), len(found.PossiblyStale), found.NotChecked, &stdout)
+			scanDeletedNodes, scanStaleCRDs, len(found.Nodes), len(found.PossiblyStale), found.NotChecked, stdout)
 	}
 	result.requests, err = c.readRequests("unstale", start, time.Now())
 	return result, err
