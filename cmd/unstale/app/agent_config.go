@@ -59,13 +59,22 @@ func (a *agentConfig) ownTargets() []status.Target {
 	return slices.DeleteFunc(a.cfg.StatusTargets(), func(t status.Target) bool { return t.FromPreset })
 }
 
+// usesPreset reports whether the agents have a preset's target as it is built in.
+func (a *agentConfig) usesPreset(target string) bool {
+	return a.cfg != nil && slices.ContainsFunc(slices.Concat(a.cfg.Entries, a.cfg.Objects), func(t status.Target) bool { return t.FromPreset && t.Name == target })
+}
+
+// flagOrError is like flag, but also says why the configuration could not be read. It must end a sentence.
+func (a *agentConfig) flagOrError() string {
+	if a.err == nil {
+		return a.flag()
+	}
+	return a.flag() + ", or fix this error: " + firstLine(a.err)
+}
+
 // describeUnknownTargets returns the warning for targets of these agents that a command does not know.
 func (a *agentConfig) describeUnknownTargets(names []string) string {
-	warning := fmt.Sprintf("the agents have targets that this command does not know (%s); pass %s", phrase.List(names, 3), a.flag())
-	if a.err != nil {
-		warning += ", or fix this error: " + firstLine(a.err)
-	}
-	return warning
+	return fmt.Sprintf("the agents have targets that this command does not know (%s); pass %s", phrase.List(names, 3), a.flagOrError())
 }
 
 // firstLine shortens an error of readConfig for a warning.
@@ -98,35 +107,54 @@ func (o *targetOptions) findTargetsOutsideConfig(cmd *cobra.Command, cfg *config
 
 // agentTarget is a target from the agents' configuration that a command without --config has added to the presets.
 type agentTarget struct {
-	target status.Target
 	agents *agentConfig
 	// originals holds the presets' targets that this one replaces, because it is a copy of them.
 	originals []status.Target
 }
 
-// addAgentTargets returns the presets' targets together with the agents' own, and describes the latter by name. A copy of a preset's
-// target replaces it, so that nothing counts twice and the limits of the copy apply. If two releases use one name, the first has it.
-func addAgentTargets(presets []status.Target, configs []*agentConfig) ([]status.Target, map[string]agentTarget) {
-	var own []status.Target
-	added, replaced := map[string]agentTarget{}, map[string]bool{}
-	for _, agents := range configs {
-		for _, target := range agents.ownTargets() {
-			if _, isTaken := added[target.Name]; isTaken {
-				continue
+// mergedTargets is the result of addAgentTargets.
+type mergedTargets struct {
+	all   []status.Target
+	added map[string]agentTarget // by name
+	// omitted has the targets that are missing from all, because another release has a different one of that name.
+	omitted map[*agentConfig][]string
+}
+
+// addAgentTargets returns the presets' targets together with the agents' own. A copy of a preset's target replaces it, so that nothing
+// counts twice and the limits of the copy apply, unless some agents also use the original.
+func addAgentTargets(presets []status.Target, configs []*agentConfig) mergedTargets {
+	presets = slices.Clone(presets)
+	for i := range presets {
+		preset := &presets[i]
+		for _, agents := range configs {
+			protects := func(own status.Target) bool {
+				return own.ReportOnly && (isCopyOf(&own, preset) || overlaps(&own, preset))
 			}
-			var originals []status.Target
-			for _, preset := range presets {
-				usesBoth := preset.Name != target.Name && slices.Contains(agents.cfg.TargetNames(), preset.Name)
-				if isCopyOf(&target, &preset) && !usesBoth {
-					originals = append(originals, preset)
-					replaced[preset.Name] = true
-				}
+			if !agents.usesPreset(preset.Name) && slices.ContainsFunc(agents.ownTargets(), protects) {
+				preset.ReportOnly, preset.Mode = true, status.Report
 			}
-			own = append(own, target)
-			added[target.Name] = agentTarget{target: target, agents: agents, originals: originals}
 		}
 	}
-	return append(slices.DeleteFunc(slices.Clone(presets), func(t status.Target) bool { return replaced[t.Name] }), own...), added
+
+	merged := mergedTargets{all: slices.Clone(presets), added: map[string]agentTarget{}, omitted: map[*agentConfig][]string{}}
+	for _, agents := range configs {
+		for _, own := range agents.ownTargets() {
+			originals := slices.DeleteFunc(slices.Clone(presets), func(preset status.Target) bool {
+				isInUse := slices.ContainsFunc(configs, func(a *agentConfig) bool { return a.usesPreset(preset.Name) })
+				return isInUse || !isCopyOf(&own, &preset)
+			})
+			others := slices.DeleteFunc(slices.Clone(merged.all), func(t status.Target) bool {
+				return t.FromPreset && slices.ContainsFunc(originals, func(original status.Target) bool { return original.Name == t.Name })
+			})
+			switch i := slices.IndexFunc(others, func(t status.Target) bool { return t.Name == own.Name }); {
+			case i < 0:
+				merged.all, merged.added[own.Name] = append(others, own), agentTarget{agents: agents, originals: originals}
+			case !covers(&others[i], &own):
+				merged.omitted[agents] = append(merged.omitted[agents], own.Name)
+			}
+		}
+	}
+	return merged
 }
 
 // limitToPresets returns the part of the targets that a sweep without --config may remove. That is what the presets cover, so that
@@ -142,7 +170,7 @@ func limitToPresets(targets []status.Target, added map[string]agentTarget) (limi
 			add(target)
 		}
 		for _, preset := range added[target.Name].originals {
-			if common, ok := commonTarget(target, preset); ok {
+			if common, ok := commonTarget(target, preset, added[target.Name].agents.cfg.GracePeriod.Duration); ok {
 				add(common)
 			}
 		}

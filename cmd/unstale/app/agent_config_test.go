@@ -86,6 +86,9 @@ func TestCommandsAddTheAgentsTargets(t *testing.T) {
 
 	// A sweep removes no more than the presets cover.
 	f.runBare("sweep", "--dry-run").expect(t, exitOK, "(custom), pass "+flag).expectAbsent(t, "other-1", note)
+	f.runBare("sweep", "--node=other-1", "--yes").expect(t, exitFailed, "custom still has 1 entry (pass "+flag+")")
+	f.runBare("sweep", "--node=other-2", "--yes").expect(t, exitOK)
+	f.runBare("sweep", "nri-plugins", "--node=other-1", "--yes").expect(t, exitOK)
 	f.runBare("sweep", "custom", "--yes").expect(t, exitUsage, "(custom), pass "+flag)
 
 	// With --config, the agents' targets are only named.
@@ -129,6 +132,8 @@ func TestExitCodeCoversTheAgentsTargets(t *testing.T) {
 	expect(exitOK)
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"stale": 1}}`)
 	expect(exitFailed, "report stale state")
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"lastHeartbeatTime": "2020-01-01T00:00:00Z"}}`)
+	expect(exitOK)
 	f.proxy.SetFault(nil)
 
 	// Another release has a different target of the same name.
@@ -172,10 +177,28 @@ func TestSweepObeysTheAgentsCopy(t *testing.T) {
 		for _, name := range []string{"nri-topology-aware", "renamed"} {
 			f.deploy("enforce: []\nentries: [{name: "+name+", "+resource+tc.fields+"}]", name)
 			f.runBare("plan").expect(t, exitOK, tc.plan)
-			f.runBare("sweep", "--yes", "--dry-run").expect(t, exitOK, tc.sweep).expectAbsent(t, "not enforced", "leave out on purpose")
+			f.runBare("sweep", "--yes", "--dry-run").expect(t, exitOK, tc.sweep).expectAbsent(t, "not enforced", "leave out on purpose", "own targets")
 			f.runBare("sweep", "nri-plugins", "--dry-run").expect(t, exitOK, tc.sweep)
 		}
 	}
+
+	// The copy is neither narrower nor wider.
+	f.deploy("enforce: []\nentries: [{name: renamed, " + resource + "namespace: " + f.namespace + ", paths: [{path: status.nodes}, {path: status.b}], reportOnly: true}]")
+	f.runBare("sweep", "--dry-run").expect(t, exitOK, "Nothing to remove")
+	f.runBare("why", "gone-a").expect(t, exitOK, "remove `reportOnly`").expectAbsent(t, "delete the policy")
+
+	// One release can neither hide what another covers, nor lift its reportOnly.
+	for _, name := range []string{"nri-topology-aware", "renamed"} {
+		f.deploy("presets: [nri-plugins]")
+		other.deploy("entries: [{name: " + name + ", " + resource + nodes + "trusted: true, namespace: default}]")
+		f.runBare("plan", "--exit-code").expect(t, exitAttention, "5 entries.")
+		for _, releases := range [][]*fixture{{f, other}, {other, f}} {
+			releases[0].deploy("entries: [{name: nri-topology-aware, " + resource + nodes + "trusted: true}]")
+			releases[1].deploy("enforce: []\nentries: [{name: " + name + ", " + resource + nodes + "reportOnly: true}]")
+			f.runBare("sweep", "--dry-run").expect(t, exitOK, "Nothing to remove")
+		}
+	}
+	other.deploy("presets: []")
 
 	// Under the name of a preset's target, the agents have something else.
 	crd := f.installOwnWidgets()
@@ -197,7 +220,7 @@ func TestPlanWarnsAboutPresetsThatAgentsLack(t *testing.T) {
 	f.deploy("presets: [nri-plugins]", "nri-topology-aware")
 	f.runBare("plan").expect(t, exitOK, "Remove 3 entries").expectAbsent(t, warning, "--config")
 	f.forbidConfigMap()
-	f.runBare("plan").expect(t, exitOK, unnamed)
+	f.runBare("plan").expect(t, exitOK, strings.TrimSpace(unnamed)+", or fix this error: ", "lacks this rule")
 	f.proxy.SetFault(nil)
 
 	flag := f.deploy("presets: [nfd]", "nfd-features")

@@ -31,9 +31,10 @@ type cluster struct {
 	discover func() (*apiResources, error) // performs API discovery once, and caches the result
 	progress *printer.Progress
 
-	// These are empty with --config.
-	agentConfigs []*agentConfig
-	agentTargets map[string]agentTarget // by name
+	// These are empty with --config. See mergedTargets.
+	agentConfigs   []*agentConfig
+	agentTargets   map[string]agentTarget
+	omittedTargets map[*agentConfig][]string
 
 	namesTargets bool                  // the arguments name targets
 	targets      []status.Target       // selected by the arguments and flags
@@ -143,9 +144,8 @@ func (c *cluster) addWarning(err error) {
 	}
 }
 
-// planOptions holds the settings of a sweep.Plan.
 type planOptions struct {
-	skipOverLimit bool
+	skipOverLimit bool // see sweep.Plan
 	listsLive     bool // the output lists the live items, instead of counting them
 }
 

@@ -43,24 +43,55 @@ func (c *cluster) agentConfigSources() (sources []string) {
 func (c *cluster) limitSweep(targets []status.Target, namesTargets bool) ([]status.Target, error) {
 	limited := limitToPresets(targets, c.agentTargets)
 	for _, agents := range c.agentConfigs {
-		var names []string
+		var copies, others []string
 		for _, target := range targets {
-			if c.agentTargets[target.Name].agents == agents {
-				names = append(names, target.Name)
+			switch {
+			case c.agentTargets[target.Name].agents != agents:
+			case len(limitToPresets([]status.Target{target}, c.agentTargets)) > 0:
+				copies = append(copies, target.Name)
+			default:
+				others = append(others, target.Name)
 			}
 		}
-		if len(names) == 0 {
-			continue
+		if len(copies) > 0 {
+			c.addWarning(fmt.Errorf("the agents have adapted %s, so this sweep removes only what both they and the preset would; "+
+				"to use their version alone, pass %s", phrase.List(copies, 3), agents.flag()))
 		}
-		err := fmt.Errorf("this sweep removes only what the built-in presets cover; to sweep the agents' own targets (%s), pass %s",
-			phrase.List(names, 3), agents.flag())
-		if namesTargets && len(limited) == 0 {
-			return nil, usageErrorf("%w", err)
+		if len(others) > 0 {
+			err := fmt.Errorf("this sweep covers only the built-in presets; to sweep the agents' own targets (%s), pass %s", phrase.List(others, 3), agents.flag())
+			if namesTargets && len(limited) == 0 {
+				return nil, usageErrorf("%w", err)
+			}
+			c.addWarning(err)
 		}
-		c.addWarning(err)
 	}
 	c.agentTargets = nil // what remains is part of the presets
 	return limited, nil
+}
+
+// describeStateInAgentTargets returns a problem for each of the agents' own targets that has state of the nodes in --node. A sweep of
+// those nodes has then not finished their cleanup, unless the user has chosen its targets.
+func (c *cluster) describeStateInAgentTargets() (problems []string) {
+	if c.namesTargets {
+		return nil
+	}
+	for _, agents := range c.agentConfigs {
+		api, _ := c.discover() // selectTargets has cached the result
+		targets, _ := restrictToScope(agents.ownTargets(), c.opts.scope(), api)
+		for i := range targets {
+			targets[i].Nodes = c.opts.nodes
+		}
+		plan, err := c.buildPlan(c.cmd.Context(), slices.DeleteFunc(targets, func(t status.Target) bool { return t.ReportOnly }), planOptions{})
+		if err != nil {
+			return append(problems, err.Error())
+		}
+		for _, report := range plan.Reports {
+			if problem := describeRemaining(&report, c.opts.nodes); problem != "" {
+				problems = append(problems, problem+" (pass "+agents.flag()+")")
+			}
+		}
+	}
+	return problems
 }
 
 // unknownTargets returns a warning for each release whose agents have targets that this command does not know. It returns none if
@@ -73,20 +104,19 @@ func (c *cluster) unknownTargets() (warnings []string) {
 		return c.opts.findTargetsOutsideConfig(c.cmd, c.cfg, c.freshReports())
 	}
 	for _, agents := range c.agentConfigs {
-		names := targetsOutsidePresets(agents.report)
-		if agents.cfg != nil { // only another release can have taken a name
-			names = slices.DeleteFunc(names, func(name string) bool {
-				added, ok := c.agentTargets[name]
-				isCovered := func(theirs status.Target) bool { return theirs.Name == name && covers(&added.target, &theirs) }
-				return !ok || slices.ContainsFunc(agents.ownTargets(), isCovered)
-			})
+		names := c.omittedTargets[agents]
+		if agents.cfg == nil {
+			names = targetsOutsidePresets(agents.report)
 		}
-		isFresh := slices.ContainsFunc(c.freshReports(), func(r *v1alpha1.SweepReport) bool { return r.Name == agents.report.Name })
-		if len(names) > 0 && (isFresh || agents.source != "") { // any other report may be a leftover
+		if len(names) > 0 && (c.areRunning(agents) || agents.source != "") { // any other report may be a leftover
 			warnings = append(warnings, agents.describeUnknownTargets(names))
 		}
 	}
 	return warnings
+}
+
+func (c *cluster) areRunning(agents *agentConfig) bool {
+	return slices.ContainsFunc(c.freshReports(), func(r *v1alpha1.SweepReport) bool { return r.Name == agents.report.Name })
 }
 
 // checkAgentTargets fails if a command without --config has found nothing, but may have missed what the agents cover.
@@ -100,8 +130,9 @@ func (c *cluster) checkAgentTargets() error {
 	coversEverything := !c.namesTargets && len(c.opts.nodes) == 0 && c.opts.scope() == (scan.Scope{})
 	for _, agents := range c.agentConfigs {
 		// Under the name of a preset's target, the agents can have a copy that covers more.
-		if coversEverything && agents.cfg == nil && agents.report.Status.Stale > 0 {
-			return fmt.Errorf("the result is incomplete, because the agents of SweepReport %s report stale state; pass %s", agents.report.Name, agents.flag())
+		if coversEverything && agents.cfg == nil && agents.report.Status.Stale > 0 && c.areRunning(agents) {
+			return fmt.Errorf("the result is incomplete, because the agents of SweepReport %s report stale state; pass %s",
+				agents.report.Name, agents.flagOrError())
 		}
 	}
 	return nil
@@ -121,7 +152,7 @@ func (c *cluster) warnAboutBuiltinPresets(planned []status.TargetReport) {
 		// Even an outdated report shows that someone has chosen targets.
 		if len(agents.report.Status.Targets) > 0 && slices.ContainsFunc(planned, exceedsAgents) {
 			c.addWarning(fmt.Errorf("this plan uses the built-in presets, so it may include state that the agents of SweepReport %s leave out on purpose; "+
-				"to exclude that state, pass %s", agents.report.Name, agents.flag()))
+				"to exclude that state, pass %s", agents.report.Name, agents.flagOrError()))
 		}
 	}
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 )
 
-// stdinDescription names standard input in messages.
 const stdinDescription = "standard input"
 
 type dryRunOption struct{ dryRun string }

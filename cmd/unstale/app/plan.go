@@ -190,7 +190,7 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 	for _, resource := range slices.Sorted(maps.Keys(c.unserved)) {
 		c.addWarning(fmt.Errorf("%s was not checked: %w", resource, c.unserved[resource]))
 	}
-	var reported []string
+	var reported, reportedByAgents []string
 	for _, report := range plan.Reports {
 		if report.Stale == 0 {
 			continue
@@ -205,7 +205,10 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 		case target.Lock && !cfg.MayEnforceLocks():
 			c.addWarning(fmt.Errorf("with this configuration, agents may not release the lock of %s, because nodeRecovery deletes Nodes with "+
 				"confirm: Label; only a sweep without --yes can", argumentFor(target)))
-		case !cfg.Paused:
+		case cfg.Paused:
+		case cfg != c.cfg:
+			reportedByAgents = append(reportedByAgents, target.Name)
+		default:
 			reported = append(reported, argumentFor(target))
 		}
 	}
@@ -227,6 +230,10 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 	if len(reported) > 0 {
 		c.addWarning(fmt.Errorf("with this configuration, agents and sweeps with --yes remove nothing from %s; "+
 			"to change that, add the preset or the target to enforce", strings.Join(reported, ", ")))
+	}
+	if len(reportedByAgents) > 0 {
+		c.addWarning(fmt.Errorf("the agents only report the stale state in %s; to have them remove it, add those targets to enforce",
+			strings.Join(reportedByAgents, ", ")))
 	}
 
 	var found []string

@@ -35,6 +35,11 @@ func reportOnlyTargets() (targets []scan.ReportOnly) {
 	return targets
 }
 
+// presetOnlyReports reports whether a preset has a target of this name that only reports.
+func presetOnlyReports(target string) bool {
+	return slices.ContainsFunc(reportOnlyTargets(), func(r scan.ReportOnly) bool { return r.Name == target })
+}
+
 func findPreset(name string) (config.Preset, bool) {
 	return firstPreset(func(p config.Preset) bool { return p.Name == name })
 }

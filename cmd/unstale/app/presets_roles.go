@@ -29,7 +29,7 @@ func presetRoles(name string) (string, error) {
 	targets := cfg.StatusTargets()
 	if len(targets) > 0 {
 		readReports := kube.Allow("", v1alpha1.SweepReports.Group, v1alpha1.SweepReports.Resource, "get", "list")
-		rules = append(status.NodeRules(), kube.ClusterUIDRule(), readReports)
+		rules = append(status.NodeRules(), kube.ClusterUIDRule(), readReports, agentConfigRule())
 	}
 	preset, _ := findPreset(name)
 	for _, target := range targets {
@@ -75,7 +75,14 @@ func readOnlyRole() (string, error) {
 	slice := stuck.APIServerSlice
 	apiServers := kube.Allow("", slice.Resource.Group, slice.Resource.Resource, "get")
 	apiServers.ResourceNames = []string{slice.Name}
-	return formatRoles("unstale-read-only", append(rules, apiServers))
+	return formatRoles("unstale-read-only", append(rules, apiServers, agentConfigRule()))
+}
+
+// agentConfigRule allows reading the ConfigMap of a release with the usual name, in any namespace.
+func agentConfigRule() kube.Rule {
+	rule := kube.Allow("", "", "configmaps", "get")
+	rule.ResourceNames = []string{"unstale"}
+	return rule
 }
 
 // formatRoles returns a ClusterRole for the rules without a namespace, and a Role for each namespace.

@@ -201,14 +201,23 @@ func (c *cluster) checkNodesSwept(reports []status.TargetReport) error {
 		}
 	}
 	for _, report := range reports {
-		var left status.Tally
-		left.Add(sweep.CountRemaining(&report, c.opts.nodes), report.Kind == status.KindObjects)
-		switch {
-		case report.State.Failed():
-			problems = append(problems, fmt.Sprintf("%s is %s", report.Target, report.State))
-		case left.Total() > 0 && !c.target(report.Target).ReportOnly:
-			problems = append(problems, report.Target+" still has "+printer.Describe(left))
+		problem := describeRemaining(&report, c.opts.nodes)
+		if problem != "" && (report.State.Failed() || !c.target(report.Target).ReportOnly) {
+			problems = append(problems, problem)
 		}
 	}
-	return incompleteError(problems)
+	return incompleteError(append(problems, c.describeStateInAgentTargets()...))
+}
+
+// describeRemaining returns "" unless a target has failed, or has state of the nodes that is not meant to stay.
+func describeRemaining(report *status.TargetReport, nodes []string) string {
+	var left status.Tally
+	left.Add(sweep.CountRemaining(report, nodes), report.Kind == status.KindObjects)
+	switch {
+	case report.State.Failed():
+		return fmt.Sprintf("%s is %s", report.Target, report.State)
+	case left.Total() > 0:
+		return report.Target + " still has " + printer.Describe(left)
+	}
+	return ""
 }

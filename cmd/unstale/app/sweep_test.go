@@ -556,7 +556,12 @@ func TestSweepOffersOnlyWhatCanBeRestored(t *testing.T) {
 	// An approved entry that the sweep never tries to remove is no reason for an undo.
 	apply("deleted", "example.com/on-gone-a", true)
 	apply("staying", "example.com/on-gone-a", false)
-	f.proxy.SetFault(apiserver.On("PATCH "+crd.Name(), &apiserver.Fault{Before: func(*http.Request) { apply("staying", "", false) }}))
+	var lists atomic.Int64
+	f.proxy.SetFault(apiserver.On("LIST "+crd.Name(), &apiserver.Fault{Before: func(*http.Request) {
+		if lists.Add(1) == 2 { // the first one is for the plan
+			apply("staying", "", false)
+		}
+	}}))
 	f.sweep().expect(t, exitOK, "Removed 1 of 2", "1 entry cannot be restored").expectAbsent(t, "unstale undo")
 }
 

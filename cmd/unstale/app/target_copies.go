@@ -4,11 +4,13 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/kube"
 )
 
 // covers reports whether wide reads everything that narrow does, and keeps nothing that narrow would not keep too. It does not
@@ -17,7 +19,7 @@ func covers(wide, narrow *status.Target) bool {
 	inScope := wide.Resource.GroupResource() == narrow.Resource.GroupResource() && wide.Kind() == narrow.Kind() &&
 		(wide.Namespace == "" || wide.Namespace == narrow.Namespace) &&
 		(len(wide.Names) == 0 || (len(narrow.Names) > 0 && sets.New(wide.Names...).HasAll(narrow.Names...))) &&
-		strings.HasPrefix(narrow.LabelSelector+",", strings.TrimPrefix(wide.LabelSelector+",", ","))
+		narrows(narrow.LabelSelector, wide.LabelSelector)
 	if !inScope {
 		return false
 	}
@@ -36,9 +38,32 @@ func isCopyOf(own, preset *status.Target) bool {
 	return own.Name == preset.Name || covers(preset, own) || covers(own, preset)
 }
 
-// commonTarget returns a target that removes only what both a preset's target and a copy of it would, at the pace of the preset.
-// It returns false if neither covers the other, unless the copy removes nothing.
-func commonTarget(own, preset status.Target) (status.Target, bool) {
+// overlaps reports whether two targets can read the same entry or object, whatever else each of them reads.
+func overlaps(a, b *status.Target) bool {
+	if a.Resource.GroupResource() != b.Resource.GroupResource() || a.Kind() != b.Kind() {
+		return false
+	}
+	sharesObjects := (a.Namespace == "" || b.Namespace == "" || a.Namespace == b.Namespace) &&
+		(len(a.Names) == 0 || len(b.Names) == 0 || sets.New(a.Names...).HasAny(b.Names...))
+	if a.Objects != nil { // all products share a built-in resource, and only their selectors tell their objects apart
+		return sharesObjects && (kube.IsCustomGroup(a.Resource.Group) || narrows(a.LabelSelector, b.LabelSelector) || narrows(b.LabelSelector, a.LabelSelector))
+	}
+	return sharesObjects && slices.ContainsFunc(a.Paths, func(path document.EntryPath) bool {
+		return slices.ContainsFunc(b.Paths, func(other document.EntryPath) bool {
+			return reflect.DeepEqual(path, other) || (!path.InMetadata() && slices.Equal(path.Path, other.Path))
+		})
+	})
+}
+
+// narrows reports whether a label selector starts with all requirements of another.
+func narrows(selector, other string) bool {
+	return other == "" || strings.HasPrefix(selector+",", other+",")
+}
+
+// commonTarget returns a target that removes only what both a preset's target and a copy of it would. It returns false if neither
+// covers the other, unless the copy removes nothing. ownDefault is the grace period of the copy's configuration, which a sweep without
+// --config ignores.
+func commonTarget(own, preset status.Target, ownDefault time.Duration) (status.Target, bool) {
 	common := own
 	switch {
 	case own.ReportOnly:
@@ -51,6 +76,9 @@ func commonTarget(own, preset status.Target) (status.Target, bool) {
 	}
 	common.Trusted, common.ReportOnly, common.Lock = own.Trusted && preset.Trusted, preset.ReportOnly, own.Lock || preset.Lock
 	common.Mode, common.GracePeriod, common.MaxStale, common.MaxRemovals = preset.Mode, preset.GracePeriod, preset.MaxStale, preset.MaxRemovals
+	if own.GracePeriod > ownDefault {
+		common.GracePeriod = max(own.GracePeriod, preset.GracePeriod)
+	}
 	common.FromPreset = true
 	return common, true
 }

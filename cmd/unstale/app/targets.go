@@ -155,7 +155,8 @@ func (c *cluster) selectTargets(args []string) error {
 
 	// Discovery is needed only to tell which resources are installed, or which are cluster-scoped.
 	onlyInstalled := len(args) == 0 && c.opts.configFile == ""
-	api, err := &apiResources{}, error(nil)
+	api := &apiResources{}
+	var err error
 	if onlyInstalled || scope.Namespace != "" {
 		if api, err = c.discover(); err != nil {
 			return err
@@ -166,7 +167,8 @@ func (c *cluster) selectTargets(args []string) error {
 	if c.opts.configFile == "" {
 		_ = c.refreshAgents(c.cmd.Context()) // a later refresh reports the error
 		c.agentConfigs = c.opts.readAgentConfigs(c.cmd, c.agents.Reports()...)
-		targets, c.agentTargets = addAgentTargets(targets, c.agentConfigs)
+		merged := addAgentTargets(targets, c.agentConfigs)
+		targets, c.agentTargets, c.omittedTargets = merged.all, merged.added, merged.omitted
 	}
 	if targets, err = c.resolveArguments(args, targets); err != nil {
 		return err

@@ -8,7 +8,6 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
-	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status"
 )
 
@@ -49,8 +48,5 @@ func (o *undoOptions) selectScope(cmd *cobra.Command, cfg *config.Config, report
 // restorableTargets returns the targets that undo may write to. It excludes those that their preset only reports, because
 // they never remove anything. It keeps a target that the user has made report-only, perhaps after an incident.
 func restorableTargets(targets []status.Target) []status.Target {
-	builtin := reportOnlyTargets()
-	return slices.DeleteFunc(targets, func(t status.Target) bool {
-		return t.ReportOnly && slices.ContainsFunc(builtin, func(r scan.ReportOnly) bool { return r.Name == t.Name })
-	})
+	return slices.DeleteFunc(targets, func(t status.Target) bool { return t.ReportOnly && presetOnlyReports(t.Name) })
 }

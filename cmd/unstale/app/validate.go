@@ -1,6 +1,7 @@
 package app
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"strings"
@@ -75,6 +76,9 @@ func (o *globalOptions) readConfigsToValidate(cmd *cobra.Command, name string) (
 	}
 	if err != nil {
 		return nil, usageErrorf("read configuration file: %w", err)
+	}
+	if len(bytes.TrimSpace(text)) == 0 {
+		return nil, usageErrorf("%s is empty", name)
 	}
 	sources, err := config.FindSources(text)
 	if err != nil {

@@ -39,7 +39,7 @@ func TestValidateInputs(t *testing.T) {
 		{"no ConfigMap", others, exitUsage, "nor a ConfigMap with the key unstale.yaml"},
 		{"damaged manifest", configMap("a", valid) + "---\n[", exitUsage, "invalid manifests"},
 		{"configuration among manifests", configMap("a", valid) + "---\n" + valid, exitUsage, "single YAML document"},
-		{"helm has failed", "", exitUsage, "must contain an object"},
+		{"helm has failed", "", exitUsage, "is empty"},
 		{"too large for an agent", valid + strings.Repeat("#\n", 1<<19), exitUsage, "larger than 1 MiB"},
 		{"too large", strings.Repeat("#", maxManifestsMiB<<20+1), exitUsage, "larger than 16 MiB"},
 	} {

@@ -101,7 +101,8 @@ func (c *cluster) adviser() *advice.Adviser {
 			preset, _ := presetForTarget(name)
 			t := advice.Target{Argument: argumentFor(target), Impact: preset.Impact, ReportOnly: target.ReportOnly, SweptOnlyByName: c.isSweptOnlyByName(target)}
 			t.ConfigFlag = c.configFlagFor(name)
-			if target.FromPreset {
+			// If the agents have made a target report-only, the manual step of its preset is about another target.
+			if target.FromPreset && target.ReportOnly == presetOnlyReports(name) {
 				t.Preset, t.ManualStep = preset.Name, preset.ManualStep
 			}
 			if len(target.Paths) == 1 && len(target.Paths[0].Keys) == 1 {

@@ -27,6 +27,14 @@ rules:
   - get
   - list
 - apiGroups:
+  - ""
+  resourceNames:
+  - unstale
+  resources:
+  - configmaps
+  verbs:
+  - get
+- apiGroups:
   - config.nri
   resources:
   - topologyawarepolicies
