@@ -10,6 +10,7 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/diagnosis/stuck"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/undo"
 )
 
@@ -94,25 +95,35 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 
 // adviser returns an Adviser whose commands use the cluster and the targets of this one.
 func (c *cluster) adviser() *advice.Adviser {
+	targets := map[string]advice.Target{} // the advice asks several times for each item
+	for i := range c.targets {
+		targets[c.targets[i].Name] = c.describeTarget(&c.targets[i])
+	}
 	return &advice.Adviser{
 		Reports: c.freshReports(),
-		Target: func(name string) advice.Target {
-			target := c.target(name)
-			preset, _ := presetForTarget(name)
-			t := advice.Target{Argument: argumentFor(target), Impact: preset.Impact, ReportOnly: target.ReportOnly, SweptOnlyByName: c.isSweptOnlyByName(target)}
-			t.ConfigFlag = c.configFlagFor(name)
-			// If the agents have made a target report-only, the manual step of its preset is about another target.
-			if target.FromPreset && target.ReportOnly == presetOnlyReports(name) {
-				t.Preset, t.ManualStep = preset.Name, preset.ManualStep
-			}
-			if len(target.Paths) == 1 && len(target.Paths[0].Keys) == 1 {
-				t.OnlyKey = target.Paths[0].Keys[0]
-			}
-			return t
-		},
+		Target:  func(name string) advice.Target { return targets[name] },
 		Sweep:   func(args ...string) string { return c.opts.suggestCommand(c.cmd, "sweep", args...) },
 		Init:    func(resource string) string { return c.opts.suggestCommand(c.cmd, "init", resource) },
 		Kubectl: func(args []string) string { return c.opts.suggestKubectl(c.cmd, args) },
 		Quote:   shellQuote,
 	}
+}
+
+func (c *cluster) describeTarget(target *status.Target) advice.Target {
+	preset, _ := presetForTarget(target.Name)
+	t := advice.Target{
+		Argument:        argumentFor(target),
+		ConfigFlag:      c.configFlagFor(target.Name),
+		Impact:          preset.Impact,
+		ReportOnly:      target.ReportOnly,
+		SweptOnlyByName: c.isSweptOnlyByName(target),
+	}
+	// If the agents have made a target report-only, the manual step of its preset is about another target.
+	if target.FromPreset && target.ReportOnly == presetOnlyReports(target.Name) {
+		t.Preset, t.ManualStep = preset.Name, preset.ManualStep
+	}
+	if len(target.Paths) == 1 && len(target.Paths[0].Keys) == 1 {
+		t.OnlyKey = target.Paths[0].Keys[0]
+	}
+	return t
 }
