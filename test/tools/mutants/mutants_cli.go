@@ -82,7 +82,7 @@ var cliMutants = []mutant{
 	{"a plan without --config warns next to an outdated report too", cli, "TestPlanWarnsAboutPresetsThatAgentsLack",
 		"cmd/unstale/app/targets.go", "c.agents.Reports()", "c.agents.FreshReports()"},
 	{"a sweep without --config leaves the agents' own targets alone", cli, "TestCommandsAddTheAgentsTargets",
-		"cmd/unstale/app/agent_config.go", "if target.FromPreset {", "if true {"},
+		"cmd/unstale/app/agent_targets.go", "if target.FromPreset {", "if true {"},
 	{"a sweep without --config obeys a copy that only reports", cli, "TestSweepObeysTheAgentsCopy",
 		"cmd/unstale/app/target_copies.go", "case own.ReportOnly:", "case false:"},
 	{"a sweep without --config obeys a renamed copy", cli, "TestSweepObeysTheAgentsCopy",
