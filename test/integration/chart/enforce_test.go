@@ -108,7 +108,10 @@ func TestEnforceAndPause(t *testing.T) {
 		"removals.unstale.dev: create",
 		"removals.unstale.dev: delete",
 	}
+	// The copy of kserve-model-nodes does not wait for five minutes.
 	notes := step(`helm install unstale CHART --namespace unstale --set-json 'config={"presets": ["kserve", "volcano"], "enforce": ["kserve"],
+  "objects": [{"name": "kserve-model-nodes", "nodeName": {"name": {}}, "trusted": true,
+    "resource": {"group": "serving.kserve.io", "version": "v1alpha1", "resource": "localmodelnodes"}}],
   "gracePeriod": "1s", "sweepInterval": "2s", "nodeRecovery": {"confirm": "Label", "maxUnhealthy": "100%", "taint": {"after": "1s"}}}'`,
 		status.Enforce, kserveWrites...)
 	installed := generations()
