@@ -49,7 +49,8 @@ func addAgentTargets(presets []status.Target, configs []*agentConfig) mergedTarg
 			})
 			switch i := slices.IndexFunc(others, func(t status.Target) bool { return t.Name == own.Name }); {
 			case i < 0:
-				merged.all, merged.added[own.Name] = append(others, own), agentTarget{agents: agents, originals: originals}
+				merged.all = slices.Concat(others, []status.Target{own})
+				merged.added[own.Name] = agentTarget{agents: agents, originals: originals}
 			case !covers(&others[i], &own):
 				merged.omitted[agents] = append(merged.omitted[agents], own.Name)
 			}
