@@ -84,7 +84,7 @@ var cliMutants = []mutant{
 	{"a sweep without --config leaves the agents' own targets alone", cli, "TestCommandsAddTheAgentsTargets",
 		"cmd/unstale/app/agent_targets.go", "if target.FromPreset {", "if true {"},
 	{"a sweep without --config obeys a copy that only reports", cli, "TestSweepObeysTheAgentsCopy",
-		"cmd/unstale/app/target_copies.go", "case own.ReportOnly:", "case false:"},
+		"cmd/unstale/app/agent_targets.go", "preset.ReportOnly, preset.Mode = true, status.Report", ""},
 	{"a sweep without --config obeys a renamed copy", cli, "TestSweepObeysTheAgentsCopy",
 		"cmd/unstale/app/target_copies.go", "|| covers(preset, own) ||", "||"},
 	{"a wider copy does not widen a sweep without --config", cli, "TestCommonTargetExceedsNeither",
