@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
 
+	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -60,7 +61,7 @@ func completePresets(_ *cobra.Command, _ []string, prefix string) ([]string, cob
 // completeNames completes the names that find returns. find ignores errors, because a shell has no place to show them.
 func completeNames(find func(*cobra.Command) []string) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
-		ctx, cancel := context.WithTimeout(cmd.Context(), completionTimeout)
+		ctx, cancel := context.WithTimeout(cmd.Context(), deadline.Of(completionTimeout))
 		defer cancel()
 		cmd.SetContext(ctx)
 		// Any agent can write a name into a SweepReport, and some completion scripts expand what they get.
