@@ -186,7 +186,7 @@ test-windows: controlplane ## Run the Windows tests under Wine
 	fixed=; if setarch -R true 2>/dev/null; then fixed="setarch -R"; fi; \
 	trap 'wineserver --kill || true' EXIT; wineserver --persistent || true; wine cmd /c exit >/dev/null 2>&1 </dev/null; \
 	GOOS=windows go build $$overlay -ldflags "$(LDFLAGS)" -o bin/unstale.exe ./cmd/unstale; \
-	GOOS=windows $$fixed go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestResolveNewPeers|TestStreamFlood' $(ARGS) ./dataplane/hns ./dataplane/npm ./dataplane/scrub ./gossip/...; \
+	GOOS=windows $$fixed go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestResolveNewPeers|TestStreamFlood' $(ARGS) ./dataplane/hns ./dataplane/journal ./dataplane/npm ./dataplane/scrub ./gossip/...; \
 	GOOS=windows $$fixed go test $$overlay -exec wine -run '^(TestLoad.*|TestReload.*|TestValidationAccepts.*|TestKernelTargets.*|TestKernelTables.*|TestKernelDefaults)$$' $(ARGS) ./agent ./agent/config; \
 	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" $(CONTROLPLANE) $$fixed go test -count=1 -tags=wine $(ARGS) ./test/integration/windows
 

@@ -25,8 +25,8 @@ import (
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 	"github.com/unstale/unstale/test/framework/fakeruntime"
@@ -272,12 +272,12 @@ func (f *kernelFixture) addEntry(table string, lastByte byte) {
 func (f *kernelFixture) waitForJournal(lastBytes ...byte) {
 	f.Helper()
 	apiserver.Eventually(f.T, "the journal to list the IPs", func() error {
-		journal, err := scrub.JournalDir(f.stateDir).Load()
+		checkpoint, err := journal.Dir(f.stateDir).Load()
 		if err != nil {
 			return err
 		}
 		var ips []netip.Addr
-		for _, p := range journal.Pods {
+		for _, p := range checkpoint.Pods {
 			ips = slices.AppendSeq(ips, maps.Keys(p.IPs))
 		}
 		for _, lastByte := range lastBytes {
@@ -387,9 +387,9 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	if err := f.stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
-	journal, err := scrub.JournalDir(f.stateDir).Load()
-	if err != nil || len(journal.Pods) != 2 {
-		t.Errorf("got journal %+v, error %v; want 2 pods", journal, err)
+	checkpoint, err := journal.Dir(f.stateDir).Load()
+	if err != nil || len(checkpoint.Pods) != 2 {
+		t.Errorf("got journal %+v, error %v; want 2 pods", checkpoint, err)
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
@@ -77,7 +78,7 @@ func runPreset(t *testing.T, preset, pinPath string, spec ebpf.MapSpec, test fun
 					GracePeriod: kernel.GracePeriod.Duration,
 					Cluster:     n,
 					Host:        func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
-					Journal:     scrub.JournalDir(t.TempDir()),
+					Journal:     journal.Dir(t.TempDir()),
 					OnReports: func(reports []scrub.TargetReport, _ time.Duration) {
 						for _, report := range reports {
 							if report.State != v1alpha1.OK && n.slicesErr == nil {

@@ -28,6 +28,7 @@ import (
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/ipset"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/internal/sleep"
@@ -144,7 +145,7 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		Runtime:     sandboxes,
 		Cluster:     c.pods,
 		Host:        dataplane.ReadHost,
-		Journal:     scrub.JournalDir(c.Config.StateDir),
+		Journal:     journal.Dir(c.Config.StateDir),
 		BootID:      bootID,
 		Sets:        &ipset.Table{},
 		GetPod:      c.pods.getPod,

@@ -19,6 +19,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/test/framework"
@@ -308,7 +309,7 @@ func newReplay(t *testing.T, journalDir string, useRuntime bool) *replay {
 		Sets:        r.tables[1],
 		Cluster:     r,
 		Host:        func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
-		Journal:     scrub.JournalDir(journalDir),
+		Journal:     journal.Dir(journalDir),
 		BootID:      "boot",
 		OnReports:   r.recordDecisions,
 		Log:         zap.NewNop(),

@@ -20,6 +20,7 @@ import (
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/cri"
 	"github.com/unstale/unstale/dataplane/hostlocal"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
@@ -61,7 +62,7 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 		},
 	}
 
-	journal, err := scrub.JournalDir(cfg.Kernel.StateDir).Load()
+	checkpoint, err := journal.Dir(cfg.Kernel.StateDir).Load()
 	if err != nil {
 		return nil, err
 	}
@@ -69,10 +70,10 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 	if err != nil {
 		return nil, err
 	}
-	if journal.BootID == bootID { // kernel tables do not survive a reboot
-		v.journal = journal
+	if checkpoint.BootID == bootID { // kernel tables do not survive a reboot
+		v.journal = checkpoint
 	}
-	if err := v.pods.LoadTombstones(scrub.JournalDir(cfg.Kernel.StateDir), bootID); err != nil {
+	if err := v.pods.LoadTombstones(journal.Dir(cfg.Kernel.StateDir), bootID); err != nil {
 		return nil, err
 	}
 

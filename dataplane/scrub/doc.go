@@ -20,7 +20,7 @@
 //
 // # Journal
 //
-// The IPs of the node's pods and the tombstones are saved in a [JournalDir], so that both survive an agent restart.
+// The IPs of the node's pods and the tombstones are saved in a [journal.Dir], so that both survive an agent restart.
 //
 // See docs/reference/guarantees.md for the guarantees.
 package scrub

@@ -20,6 +20,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 )
@@ -320,7 +321,7 @@ func (f *fixture) start() {
 		GetPod:      f.api.getPod,
 		Host:        f.readHost,
 		Sets:        f.sets,
-		Journal:     JournalDir(f.dir),
+		Journal:     journal.Dir(f.dir),
 		BootID:      "boot",
 		OnReports:   f.recordSweep,
 		OnRestore:   f.countFailedRestore,

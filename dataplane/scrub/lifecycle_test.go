@@ -11,13 +11,14 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
 // expectJournalPods checks the UIDs of the pods in the saved journal, in order.
 func (f *fixture) expectJournalPods(want ...string) {
 	f.Helper()
-	checkpoint, err := JournalDir(f.dir).Load()
+	checkpoint, err := journal.Dir(f.dir).Load()
 	testutil.NoError(f.T, err)
 	var got []string
 	for _, p := range checkpoint.Pods {
@@ -149,7 +150,7 @@ func TestScrubWaitsForSync(t *testing.T) {
 			IPs:    testutil.HeldIPs(testutil.IP("10.0.0.1")),
 		}},
 	}
-	if err := JournalDir(dir).Save(before); err != nil {
+	if err := journal.Dir(dir).Save(before); err != nil {
 		t.Fatal(err)
 	}
 
@@ -166,7 +167,7 @@ func TestScrubWaitsForSync(t *testing.T) {
 		f.expectEntries("t", "10.0.0.1", "10.0.0.2")
 		f.expectAtMostSweeps(0)
 		f.expectNoRequests()
-		checkpoint, err := JournalDir(dir).Load()
+		checkpoint, err := journal.Dir(dir).Load()
 		if err != nil || fmt.Sprint(checkpoint) != fmt.Sprint(before) {
 			t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
 		}
@@ -213,7 +214,7 @@ func TestScrubAfterCrash(t *testing.T) {
 				f.wait(time.Second)
 
 				// Simulate a crash by undoing the save on shutdown.
-				file := filepath.Join(f.dir, journalName)
+				file := filepath.Join(f.dir, "journal")
 				beforeShutdown := testutil.Must(os.ReadFile(file))
 				f.shutDown()
 				testutil.NoError(t, os.WriteFile(file, beforeShutdown, 0o600))
@@ -233,7 +234,7 @@ func TestScrubAfterCrash(t *testing.T) {
 
 // changeBootID rewrites a journal file as if it had been saved before a reboot.
 func changeBootID(t *testing.T, file string) {
-	d := JournalDir(filepath.Dir(file))
+	d := journal.Dir(filepath.Dir(file))
 	checkpoint, err := d.Load()
 	testutil.NoError(t, err)
 	checkpoint.BootID = "another"

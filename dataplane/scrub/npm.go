@@ -26,12 +26,14 @@ func (s *Scrubber) newRestorer(saved map[string]npm.Tombstone) *npm.Restorer {
 	options := npm.Options{
 		Sets:           s.Sets,
 		LookupReadsAll: s.LookupReadsAll,
-		Save:           func(tombstones map[string]npm.Tombstone) error { return s.Journal.saveTombstones(s.BootID, tombstones) },
-		Pods:           s.snapshotPods,
-		GetPod:         s.GetPod,
-		RetryInterval:  retryInterval,
-		OnChange:       func() { sleep.Wake(s.saveNeeded) },
-		OnRevocations:  func() { sleep.Wake(s.scheduleChanged) },
+		Save: func(tombstones map[string]npm.Tombstone) error {
+			return saveTombstones(s.Journal, s.BootID, tombstones)
+		},
+		Pods:          s.snapshotPods,
+		GetPod:        s.GetPod,
+		RetryInterval: retryInterval,
+		OnChange:      func() { sleep.Wake(s.saveNeeded) },
+		OnRevocations: func() { sleep.Wake(s.scheduleChanged) },
 		OnRestore: func(t npm.Tombstone, err error) {
 			s.reportRestore(Restoration{Target: t.Target, Entry: t.Entry(), Pod: t.Pod, Err: err})
 		},

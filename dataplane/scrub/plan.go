@@ -13,6 +13,7 @@ import (
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/conntrack"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 )
@@ -36,9 +37,9 @@ type Snapshot struct {
 }
 
 // LoadTombstones tells Plan which set members the agent has restored, and would remove again if no pod needs them. It returns
-// a *CorruptError if the file is invalid.
-func (s *Snapshot) LoadTombstones(dir JournalDir, bootID string) (err error) {
-	s.tombstones, err = dir.loadTombstones(bootID)
+// a *journal.CorruptError if the file is invalid.
+func (s *Snapshot) LoadTombstones(dir journal.Dir, bootID string) (err error) {
+	s.tombstones, err = loadTombstones(dir, bootID)
 	return err
 }
 

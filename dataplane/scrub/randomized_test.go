@@ -15,6 +15,7 @@ import (
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
@@ -129,18 +130,18 @@ func (sim *simulator) checkRemainingEntries() {
 
 // runPlan returns the result of Plan for the current pods and the saved journal, and checks that it modified no table.
 func (sim *simulator) runPlan() []TargetReport {
-	var journal podip.Checkpoint
+	var checkpoint podip.Checkpoint
 	if sim.journal != nil {
-		journal = testutil.Must(parseJournal(sim.journal))
+		checkpoint = testutil.Must(journal.Parse(sim.journal))
 	}
-	if journal.BootID != sim.agent.BootID {
-		journal = podip.Checkpoint{} // the agent ignores a journal from a previous boot
+	if checkpoint.BootID != sim.agent.BootID {
+		checkpoint = podip.Checkpoint{} // the agent ignores a journal from a previous boot
 	}
 	local := slices.Collect(maps.Values(sim.localPods))
 	pods := &Snapshot{Node: local, Endpoints: sim.EndpointPods, CIDRs: sim.PodCIDRs, Runtime: sim.runtime()}
 
 	before := sim.tablesText()
-	planned := Plan(context.Background(), sim.targets, journal, pods, sim.Host, simGracePeriod, sim.now)
+	planned := Plan(context.Background(), sim.targets, checkpoint, pods, sim.Host, simGracePeriod, sim.now)
 	if after := sim.tablesText(); after != before {
 		sim.failWithTrace("Plan modified the tables")
 	}

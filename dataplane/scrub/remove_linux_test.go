@@ -16,6 +16,7 @@ import (
 	"github.com/unstale/unstale/dataplane/bpfmap"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/ipset"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -94,7 +95,7 @@ func TestSandboxStartsDuringRemoval(t *testing.T) {
 				GetPod:      f.api.getPod,
 				Host:        dataplane.ReadHost,
 				Sets:        f.sets,
-				Journal:     JournalDir(f.dir),
+				Journal:     journal.Dir(f.dir),
 				OnReports:   f.recordSweep,
 				Log:         zap.NewNop(),
 				Now:         func() time.Time { return now },

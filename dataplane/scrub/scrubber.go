@@ -14,6 +14,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/internal/sleep"
@@ -26,7 +27,7 @@ type Options struct {
 	Runtime     Runtime
 	Cluster     Cluster
 	Host        func() (dataplane.HostState, error)
-	Journal     JournalDir
+	Journal     journal.Dir
 	BootID      string // see dataplane.BootID
 
 	// Sets removes and restores the entries of all targets that need tombstones. It is used instead of Target.Table
@@ -90,9 +91,9 @@ func New(options Options) (*Scrubber, error) {
 	s.schedule.hasRuntime = s.Runtime != nil
 
 	checkpoint, err := s.Journal.Load()
-	if corrupt, ok := errors.AsType[*CorruptError](err); ok {
+	if corrupt, ok := errors.AsType[*journal.CorruptError](err); ok {
 		s.Log.Error("ignoring corrupt journal; entries of previously released IPs are only reported", zap.Error(err))
-		err = corrupt.quarantine()
+		err = corrupt.Quarantine()
 	}
 	if checkpoint.BootID != "" && checkpoint.BootID != s.BootID {
 		s.Log.Info("ignoring journal from a previous boot", zap.Int("pods", len(checkpoint.Pods)))
@@ -101,14 +102,14 @@ func New(options Options) (*Scrubber, error) {
 
 	var tombstones map[string]npm.Tombstone
 	if err == nil {
-		tombstones, err = s.Journal.loadTombstones(s.BootID)
+		tombstones, err = loadTombstones(s.Journal, s.BootID)
 	}
-	if err != nil && s.Journal.hasTombstonesFile() {
+	if err != nil && hasTombstonesFile(s.Journal) {
 		// Without their tombstones, removed entries cannot be restored. Report that like any other failed restore.
 		s.reportRestore(Restoration{Err: err})
 	}
-	if corrupt, ok := errors.AsType[*CorruptError](err); ok {
-		err = corrupt.quarantine() // continue without tombstones
+	if corrupt, ok := errors.AsType[*journal.CorruptError](err); ok {
+		err = corrupt.Quarantine() // continue without tombstones
 	}
 	if err != nil {
 		return nil, err

@@ -2,6 +2,7 @@ package scrub
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
@@ -487,7 +489,7 @@ const (
 // The agent's informer syncs immediately, unless the API server is down.
 func (sim *simulator) startAgent(scenario int) {
 	sim.applyStartScenario(scenario)
-	file := filepath.Join(sim.dir, journalName)
+	file := filepath.Join(sim.dir, "journal")
 	sim.writeJournalFile(file)
 
 	agent, err := New(Options{
@@ -496,7 +498,7 @@ func (sim *simulator) startAgent(scenario int) {
 		Runtime:     sim.runtime(),
 		Cluster:     sim,
 		Host:        sim.Host,
-		Journal:     JournalDir(sim.dir),
+		Journal:     journal.Dir(sim.dir),
 		BootID:      fmt.Sprint("boot", sim.boots),
 		OnReports:   func([]TargetReport, time.Duration) {},
 		Log:         zap.NewNop(),
@@ -583,7 +585,7 @@ func (sim *simulator) saveJournal() {
 	}
 	if sim.agent.tracker.Changed() {
 		checkpoint := sim.agent.tracker.Checkpoint(sim.agent.BootID, sim.now)
-		sim.journal = formatJournal(checkpoint)
+		sim.journal = testutil.Must(json.Marshal(checkpoint))
 	}
 	sim.modelCheckpoint = sim.model.checkpoint(sim.now, simGracePeriod, sim.hasRuntime)
 }

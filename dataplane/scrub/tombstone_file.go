@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/npm"
 )
 
@@ -26,17 +27,17 @@ type tombstoneFile struct {
 	Tombstones []npm.Tombstone `json:"tombstones"`
 }
 
-// loadTombstones returns the saved tombstones by ID, or none if they are from another boot. It returns a *CorruptError if
+// loadTombstones returns the saved tombstones by ID, or none if they are from another boot. It returns a *journal.CorruptError if
 // the file is invalid.
-func (d JournalDir) loadTombstones(bootID string) (map[string]npm.Tombstone, error) {
+func loadTombstones(d journal.Dir, bootID string) (map[string]npm.Tombstone, error) {
 	tombstones := map[string]npm.Tombstone{}
-	data, found, err := d.readFile(tombstonesName)
+	data, found, err := d.ReadFile(tombstonesName)
 	if err != nil || !found {
 		return tombstones, err
 	}
 	var file tombstoneFile
 	if err := json.Unmarshal(data, &file); err != nil {
-		return tombstones, &CorruptError{File: d.filePath(tombstonesName), Reason: err.Error()}
+		return tombstones, &journal.CorruptError{File: d.Path(tombstonesName), Reason: err.Error()}
 	}
 
 	if file.BootID != bootID {
@@ -48,13 +49,13 @@ func (d JournalDir) loadTombstones(bootID string) (map[string]npm.Tombstone, err
 	return tombstones, nil
 }
 
-func (d JournalDir) hasTombstonesFile() bool {
-	_, err := os.Lstat(d.filePath(tombstonesName))
+func hasTombstonesFile(d journal.Dir) bool {
+	_, err := os.Lstat(d.Path(tombstonesName))
 	return err == nil
 }
 
 // saveTombstones atomically replaces the tombstones file. It returns errJournalFull if they do not fit.
-func (d JournalDir) saveTombstones(bootID string, tombstones map[string]npm.Tombstone) error {
+func saveTombstones(d journal.Dir, bootID string, tombstones map[string]npm.Tombstone) error {
 	file := tombstoneFile{BootID: bootID, Tombstones: []npm.Tombstone{}}
 	for _, id := range slices.Sorted(maps.Keys(tombstones)) {
 		file.Tombstones = append(file.Tombstones, tombstones[id])
@@ -63,10 +64,10 @@ func (d JournalDir) saveTombstones(bootID string, tombstones map[string]npm.Tomb
 	if err != nil {
 		return err
 	}
-	if len(tombstones) > maxTombstones || len(data) > maxJournalBytes {
+	if len(tombstones) > maxTombstones || len(data) > journal.MaxBytes {
 		return errJournalFull
 	}
-	if err := d.writeAtomic(tombstonesName, data); err != nil {
+	if err := d.WriteFile(tombstonesName, data); err != nil {
 		return fmt.Errorf("write tombstones: %w; check kernel.stateDir and its disk", err)
 	}
 	return nil

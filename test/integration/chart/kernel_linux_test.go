@@ -10,7 +10,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
-	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 	"github.com/unstale/unstale/test/framework/fakeruntime"
@@ -55,12 +55,12 @@ func TestKernelTables(t *testing.T) {
 
 	stop := c.startAgents(t, node)
 	apiserver.Eventually(t, "the agent to observe both pods", func() error {
-		journal, err := scrub.JournalDir(stateDir).Load()
+		checkpoint, err := journal.Dir(stateDir).Load()
 		if err != nil {
 			return err
 		}
-		if len(journal.Pods) < len(pods) {
-			return fmt.Errorf("the journal has %+v", journal.Pods)
+		if len(checkpoint.Pods) < len(pods) {
+			return fmt.Errorf("the journal has %+v", checkpoint.Pods)
 		}
 		return nil
 	})

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -47,7 +47,7 @@ func BenchmarkPlan(b *testing.B) {
 	bootID, err := dataplane.BootID()
 	must(b, err)
 	record := podip.PodRecord{PodRef: pod, IPs: map[netip.Addr]time.Time{netip.MustParseAddr(podIP): time.Now()}}
-	must(b, scrub.JournalDir(dir).Save(podip.Checkpoint{BootID: bootID, Pods: []podip.PodRecord{record}}))
+	must(b, journal.Dir(dir).Save(podip.Checkpoint{BootID: bootID, Pods: []podip.PodRecord{record}}))
 	config := filepath.Join(dir, "config.yaml")
 	must(b, os.WriteFile(config, fmt.Appendf(nil, configTemplate, "", "", "kernel: {stateDir: "+dir+"}"), 0o600))
 

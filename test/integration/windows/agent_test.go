@@ -19,8 +19,8 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -200,10 +200,10 @@ kernel: {gracePeriod: 1s, stateDir: '%s', %s}
 func (f *fixture) waitForJournal(log *logBuffer, ip string) {
 	f.Helper()
 	apiserver.Eventually(f.T, "the journal to list "+ip, func() error {
-		journal, err := scrub.JournalDir(f.stateDir).Load()
+		checkpoint, err := journal.Dir(f.stateDir).Load()
 		holdsIP := func(p podip.PodRecord) bool { return !p.IPs[netip.MustParseAddr(ip)].IsZero() }
-		if err != nil || !slices.ContainsFunc(journal.Pods, holdsIP) {
-			return fmt.Errorf("got journal %v, error %v; agent log:\n%s", journal, err, log)
+		if err != nil || !slices.ContainsFunc(checkpoint.Pods, holdsIP) {
+			return fmt.Errorf("got journal %v, error %v; agent log:\n%s", checkpoint, err, log)
 		}
 		return nil
 	})

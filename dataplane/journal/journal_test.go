@@ -1,4 +1,4 @@
-package scrub
+package journal_test
 
 import (
 	"bufio"
@@ -22,8 +22,11 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 	"pgregory.net/rapid"
 
+	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
 )
 
 // sampleBootID is the boot ID of sampleCheckpoint, and of a Scrubber with idleOptions.
@@ -63,14 +66,14 @@ func journalFiles(t *testing.T, dir string) []string {
 }
 
 // idleOptions returns options for a Scrubber in an empty cluster, and its logs.
-func idleOptions(dir string) (Options, *observer.ObservedLogs) {
+func idleOptions(dir string) (scrub.Options, *observer.ObservedLogs) {
 	core, logs := observer.New(zap.InfoLevel)
-	options := Options{
-		Cluster:   &Snapshot{},
-		Host:      emptyHost,
-		Journal:   JournalDir(dir),
+	options := scrub.Options{
+		Cluster:   &scrub.Snapshot{},
+		Host:      func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
+		Journal:   journal.Dir(dir),
 		BootID:    sampleBootID,
-		OnReports: func([]TargetReport, time.Duration) {},
+		OnReports: func([]scrub.TargetReport, time.Duration) {},
 		Log:       zap.New(core),
 		Now:       time.Now,
 	}
@@ -78,7 +81,7 @@ func idleOptions(dir string) (Options, *observer.ObservedLogs) {
 }
 
 // expectCheckpoint checks that the journal in dir loads without an error, and equals want.
-func expectCheckpoint(t *testing.T, dir JournalDir, want podip.Checkpoint) {
+func expectCheckpoint(t *testing.T, dir journal.Dir, want podip.Checkpoint) {
 	t.Helper()
 	got, err := dir.Load()
 	if err != nil || !reflect.DeepEqual(got, want) {
@@ -145,7 +148,7 @@ func drawJournal(t *rapid.T) podip.Checkpoint {
 func TestJournalRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := drawJournal(t)
-		got, err := parseJournal(formatJournal(want))
+		got, err := journal.Parse(formatJournal(want))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -160,7 +163,7 @@ func TestJournalDetectsCorruption(t *testing.T) {
 	valid := formatJournal(sampleCheckpoint())
 	expectRejected := func(damaged []byte, format string, args ...any) {
 		t.Helper()
-		if checkpoint, err := parseJournal(damaged); err == nil {
+		if checkpoint, err := journal.Parse(damaged); err == nil {
 			t.Errorf("accepted %s: %+v", fmt.Sprintf(format, args...), checkpoint)
 		}
 	}
@@ -248,7 +251,7 @@ func TestJournalValidation(t *testing.T) {
 		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			checkpoint, err := parseJournal([]byte(test.body))
+			checkpoint, err := journal.Parse([]byte(test.body))
 			if err == nil || !strings.Contains(err.Error(), test.wantErr) {
 				t.Errorf("got %+v and error %v, want an error that contains %q", checkpoint, err, test.wantErr)
 			}
@@ -263,7 +266,7 @@ func FuzzParseJournal(f *testing.F) {
 	f.Add(formatJournal(sampleCheckpoint()))
 
 	f.Fuzz(func(t *testing.T, data []byte) {
-		checkpoint, err := parseJournal(data)
+		checkpoint, err := journal.Parse(data)
 		if err != nil {
 			if len(checkpoint.Pods) > 0 {
 				t.Errorf("got pods along with an error: %+v", checkpoint)
@@ -271,7 +274,7 @@ func FuzzParseJournal(f *testing.F) {
 			return
 		}
 
-		again, err := parseJournal(formatJournal(checkpoint))
+		again, err := journal.Parse(formatJournal(checkpoint))
 		if err != nil {
 			t.Fatalf("reparse failed: %v: %+v", err, checkpoint)
 		}
@@ -287,7 +290,7 @@ func FuzzParseJournal(f *testing.F) {
 // TestJournalSaveAndLoad verifies that Load returns the last saved checkpoint, and that Save leaves a single private file.
 func TestJournalSaveAndLoad(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "lib", "unstale") // does not exist yet
-	d := JournalDir(dir)
+	d := journal.Dir(dir)
 	expectCheckpoint(t, d, podip.Checkpoint{})
 
 	// Each save replaces the previous one, whether it is larger or smaller.
@@ -332,7 +335,7 @@ func TestJournalQuarantine(t *testing.T) {
 		},
 		"too large": {
 			create: func(file string) error {
-				return errors.Join(os.WriteFile(file, valid, 0o600), os.Truncate(file, maxJournalBytes+1))
+				return errors.Join(os.WriteFile(file, valid, 0o600), os.Truncate(file, journal.MaxBytes+1))
 			},
 			wantErr: "size of 16777217 bytes exceeds the limit of 16777216",
 		},
@@ -348,8 +351,8 @@ func TestJournalQuarantine(t *testing.T) {
 			before, _ := os.ReadFile(file) // fails for a directory
 
 			// Load reports the corruption.
-			_, err := JournalDir(dir).Load()
-			var corrupt *CorruptError
+			_, err := journal.Dir(dir).Load()
+			var corrupt *journal.CorruptError
 			if !errors.As(err, &corrupt) || corrupt.File != file || !strings.Contains(corrupt.Reason, test.wantErr) {
 				t.Fatalf("got error %v, want a CorruptError containing %q", err, test.wantErr)
 			}
@@ -359,7 +362,7 @@ func TestJournalQuarantine(t *testing.T) {
 
 			// New moves the file aside, and starts without any releases.
 			opts, logs := idleOptions(dir)
-			s, err := New(opts)
+			s, err := scrub.New(opts)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -386,13 +389,13 @@ func TestJournalQuarantine(t *testing.T) {
 }
 
 // TestJournalQuarantineOverwrites verifies that a quarantined file replaces the previous one, and that a file of
-// exactly maxJournalBytes passes the size check.
+// exactly journal.MaxBytes passes the size check.
 func TestJournalQuarantineOverwrites(t *testing.T) {
 	dir := t.TempDir()
 	for _, text := range []string{"one", "two"} {
 		testutil.NoError(t, os.WriteFile(filepath.Join(dir, "journal"), []byte(text), 0o600))
 		opts, _ := idleOptions(dir)
-		if _, err := New(opts); err != nil {
+		if _, err := scrub.New(opts); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -403,8 +406,8 @@ func TestJournalQuarantineOverwrites(t *testing.T) {
 	}
 
 	// A file of the maximum size is read, and is rejected only for its content.
-	testutil.NoError(t, os.WriteFile(filepath.Join(dir, "journal"), make([]byte, maxJournalBytes), 0o600))
-	if _, err := JournalDir(dir).Load(); err == nil || strings.Contains(err.Error(), "exceeds the limit") {
+	testutil.NoError(t, os.WriteFile(filepath.Join(dir, "journal"), make([]byte, journal.MaxBytes), 0o600))
+	if _, err := journal.Dir(dir).Load(); err == nil || strings.Contains(err.Error(), "exceeds the limit") {
 		t.Errorf("Load() = %v, want an error other than the size limit", err)
 	}
 }
@@ -428,11 +431,11 @@ func TestJournalMaxSize(t *testing.T) {
 			IPs: testutil.HeldIPs(ipv4, ipv6),
 		})
 	}
-	if text := formatJournal(checkpoint); len(text) > maxJournalBytes/2 {
-		t.Errorf("journal has %d bytes, want at most half of maxJournalBytes", len(text))
+	if text := formatJournal(checkpoint); len(text) > journal.MaxBytes/2 {
+		t.Errorf("journal has %d bytes, want at most half of journal.MaxBytes", len(text))
 	}
 
-	d := JournalDir(t.TempDir())
+	d := journal.Dir(t.TempDir())
 	testutil.NoError(t, d.Save(checkpoint))
 	if got, err := d.Load(); err != nil || !reflect.DeepEqual(got, checkpoint) {
 		t.Errorf("Load() returned %d pods and error %v, want the %d saved pods", len(got.Pods), err, len(checkpoint.Pods))
@@ -457,10 +460,10 @@ func TestJournalFromPreviousBoot(t *testing.T) {
 			dir := t.TempDir()
 			checkpoint := sampleCheckpoint()
 			checkpoint.BootID = test.bootID
-			testutil.NoError(t, JournalDir(dir).Save(checkpoint))
+			testutil.NoError(t, journal.Dir(dir).Save(checkpoint))
 
 			opts, logs := idleOptions(dir)
-			s, err := New(opts)
+			s, err := scrub.New(opts)
 			testutil.NoError(t, err)
 			s.MarkSynced()
 			if got := len(s.Releases()); got != test.wantReleases {
@@ -480,8 +483,8 @@ func TestJournalDirErrors(t *testing.T) {
 		testutil.NoError(t, os.WriteFile(file, nil, 0o600))
 		dir := filepath.Join(file, "unstale")
 
-		_, loadErr := JournalDir(dir).Load()
-		var corrupt *CorruptError
+		_, loadErr := journal.Dir(dir).Load()
+		var corrupt *journal.CorruptError
 		if loadErr == nil || errors.As(loadErr, &corrupt) {
 			t.Fatalf("got Load error %v, want an error other than CorruptError", loadErr)
 		}
@@ -490,10 +493,10 @@ func TestJournalDirErrors(t *testing.T) {
 			t.Errorf("got Load error %q, want it to name the operation and kernel.stateDir", text)
 		}
 
-		expectWriteError(t, JournalDir(dir).Save(sampleCheckpoint()), file)
+		expectWriteError(t, journal.Dir(dir).Save(sampleCheckpoint()), file)
 
 		opts, _ := idleOptions(dir)
-		s, err := New(opts)
+		s, err := scrub.New(opts)
 		if err == nil || s != nil || err.Error() != text {
 			t.Errorf("New() = %v, want the Load error", err)
 		}
@@ -501,7 +504,7 @@ func TestJournalDirErrors(t *testing.T) {
 
 	t.Run("temporary file cannot be created", func(t *testing.T) {
 		dir := t.TempDir()
-		d := JournalDir(dir)
+		d := journal.Dir(dir)
 		testutil.NoError(t, d.Save(sampleCheckpoint()))
 
 		// Save writes to journal.new before renaming it, which fails if that is a directory.
@@ -518,7 +521,7 @@ func TestJournalDirErrors(t *testing.T) {
 		testutil.NoError(t, os.MkdirAll(filepath.Join(dir, "journal.damaged", "x"), 0o700))
 
 		opts, _ := idleOptions(dir)
-		_, err := New(opts)
+		_, err := scrub.New(opts)
 		if err == nil || !strings.HasPrefix(err.Error(), "quarantine corrupt journal: ") {
 			t.Errorf("New() = %v, want a quarantine error", err)
 		}
@@ -549,7 +552,7 @@ func TestJournalWriter(t *testing.T) {
 		return
 	}
 	for n := 1; ; n++ {
-		if err := JournalDir(dir).Save(nthCheckpoint(n)); err != nil {
+		if err := journal.Dir(dir).Save(nthCheckpoint(n)); err != nil {
 			t.Fatal(err)
 		}
 		fmt.Println("saved", n)
@@ -591,7 +594,7 @@ func TestJournalSurvivesKill(t *testing.T) {
 		killAfter := 1 + i%17 // varies the number of saves before the kill
 		lastAcked := runAndKillJournalWriter(t, dir, killAfter)
 
-		checkpoint, err := JournalDir(dir).Load()
+		checkpoint, err := journal.Dir(dir).Load()
 		if err != nil {
 			t.Fatalf("kill %d: %v", i, err)
 		}
@@ -624,7 +627,8 @@ func TestFormatTrackerCheckpoint(t *testing.T) {
 		"H host run 10.0.0.9",             // has only the node's IP
 		"A run stopped grace=5s 10.0.0.2", // releases 10.0.0.1
 	} {
-		tracker.Update(parsePodSpec(spec), testutil.Epoch)
+		fields := strings.Fields(spec)
+		tracker.Update(testutil.ParsePod(fields[0], fields[1:]), testutil.Epoch)
 	}
 	tracker.Delete("C", testutil.Epoch)
 

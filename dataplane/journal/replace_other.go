@@ -1,6 +1,6 @@
 //go:build !windows
 
-package scrub
+package journal
 
 import (
 	"errors"

@@ -1,6 +1,6 @@
 //go:build linux && kernel
 
-package scrub
+package journal_test
 
 import (
 	"fmt"
@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
@@ -42,7 +43,7 @@ func TestJournalOnSmallDisk(t *testing.T) {
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=64k"); err != nil {
 		t.Fatalf("mount tmpfs: %v", err)
 	}
-	d := JournalDir(dir)
+	d := journal.Dir(dir)
 
 	// Save ever larger journals until the disk is full. The last successful save must remain readable.
 	last, err := saveUntilFull(d)
@@ -64,7 +65,7 @@ func TestJournalOnSmallDisk(t *testing.T) {
 	}
 	expectWriteError(t, d.Save(podip.Checkpoint{}), "read-only file system")
 	expectCheckpoint(t, d, last)
-	newDir := JournalDir(filepath.Join(dir, "new", "one"))
+	newDir := journal.Dir(filepath.Join(dir, "new", "one"))
 	expectWriteError(t, newDir.Save(podip.Checkpoint{}), "read-only file system")
 
 	if err := syscall.Unmount(dir, 0); err != nil {
@@ -74,7 +75,7 @@ func TestJournalOnSmallDisk(t *testing.T) {
 
 // saveUntilFull saves checkpoints with one more pod each time, until a save fails. It returns the last checkpoint that was
 // saved, and the error. The error is nil if it gives up, at 10,000 pods.
-func saveUntilFull(d JournalDir) (lastSaved podip.Checkpoint, err error) {
+func saveUntilFull(d journal.Dir) (lastSaved podip.Checkpoint, err error) {
 	for podCount := 1; podCount < 10_000; podCount++ {
 		checkpoint := podip.Checkpoint{BootID: fmt.Sprint(podCount)}
 		for i := range podCount {

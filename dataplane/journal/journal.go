@@ -1,4 +1,5 @@
-package scrub
+// Package journal keeps the files that let kernel scrubbing continue after the agent has restarted.
+package journal
 
 import (
 	"encoding/json"
@@ -12,16 +13,15 @@ import (
 )
 
 const (
-	journalName      = "journal"
+	checkpointFile   = "journal"
 	quarantineSuffix = ".damaged"
-	// maxJournalBytes limits the file size that Load accepts. It is far more than podip.MaxReleases releases and a
-	// node's pods require.
-	maxJournalBytes = 16 << 20
+	// MaxBytes limits the size of each file. It is far more than podip.MaxReleases releases and a node's pods require.
+	MaxBytes = 16 << 20
 )
 
-// JournalDir is the directory that holds the journal: a podip.Checkpoint and the tombstones, as JSON. It supports
-// one writer and concurrent readers.
-type JournalDir string
+// Dir is the directory that holds the journal: a podip.Checkpoint as JSON, and the files of other packages. It supports one writer
+// for each file, and concurrent readers.
+type Dir string
 
 // CorruptError reports that the journal exists but is invalid.
 type CorruptError struct {
@@ -34,23 +34,24 @@ func (e *CorruptError) Error() string {
 }
 
 // Load reads the pod checkpoint. It returns an empty one if there is none, and a *CorruptError if it is invalid.
-func (d JournalDir) Load() (podip.Checkpoint, error) {
-	data, found, err := d.readFile(journalName)
+func (d Dir) Load() (podip.Checkpoint, error) {
+	data, found, err := d.ReadFile(checkpointFile)
 	if err != nil || !found {
 		return podip.Checkpoint{}, err
 	}
-	checkpoint, err := parseJournal(data)
+	checkpoint, err := Parse(data)
 	if err != nil {
-		return podip.Checkpoint{}, &CorruptError{File: d.filePath(journalName), Reason: err.Error()}
+		return podip.Checkpoint{}, &CorruptError{File: d.Path(checkpointFile), Reason: err.Error()}
 	}
 	return checkpoint, nil
 }
 
-func (d JournalDir) filePath(name string) string { return filepath.Join(string(d), name) }
+// Path returns the path of the named file.
+func (d Dir) Path(name string) string { return filepath.Join(string(d), name) }
 
-// readFile returns a *CorruptError if the file is not a regular file or is too large.
-func (d JournalDir) readFile(name string) (data []byte, found bool, err error) {
-	file := d.filePath(name)
+// ReadFile returns a *CorruptError if the file is not a regular file or is too large.
+func (d Dir) ReadFile(name string) (data []byte, found bool, err error) {
+	file := d.Path(name)
 	info, err := os.Stat(file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -59,8 +60,8 @@ func (d JournalDir) readFile(name string) (data []byte, found bool, err error) {
 		return nil, false, fmt.Errorf("read the journal: %w; check kernel.stateDir", err)
 	case !info.Mode().IsRegular():
 		return nil, false, &CorruptError{File: file, Reason: "not a regular file"}
-	case info.Size() > maxJournalBytes:
-		reason := fmt.Sprintf("size of %d bytes exceeds the limit of %d", info.Size(), maxJournalBytes)
+	case info.Size() > MaxBytes:
+		reason := fmt.Sprintf("size of %d bytes exceeds the limit of %d", info.Size(), MaxBytes)
 		return nil, false, &CorruptError{File: file, Reason: reason}
 	}
 
@@ -71,8 +72,8 @@ func (d JournalDir) readFile(name string) (data []byte, found bool, err error) {
 	return data, true, nil
 }
 
-// quarantine renames the corrupt file for inspection, replacing any previously quarantined copy.
-func (e *CorruptError) quarantine() error {
+// Quarantine renames the corrupt file for inspection, replacing any previously quarantined copy.
+func (e *CorruptError) Quarantine() error {
 	if err := replaceFile(e.File, e.File+quarantineSuffix); err != nil {
 		return fmt.Errorf("quarantine corrupt journal: %w", err)
 	}
@@ -80,24 +81,24 @@ func (e *CorruptError) quarantine() error {
 }
 
 // Save atomically replaces the pod checkpoint, creating the directory if needed.
-func (d JournalDir) Save(checkpoint podip.Checkpoint) error {
+func (d Dir) Save(checkpoint podip.Checkpoint) error {
 	data, err := json.Marshal(checkpoint)
 	if err != nil {
 		return err
 	}
-	if err := d.writeAtomic(journalName, data); err != nil {
+	if err := d.WriteFile(checkpointFile, data); err != nil {
 		return fmt.Errorf("write the journal: %w; check kernel.stateDir and its disk", err)
 	}
 	return nil
 }
 
-// writeAtomic replaces the named file, so that a crash or power failure leaves either the old or the new contents.
-func (d JournalDir) writeAtomic(name string, data []byte) error {
+// WriteFile replaces the named file, so that a crash or power failure leaves either the old or the new contents.
+func (d Dir) WriteFile(name string, data []byte) error {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return err
 	}
 
-	file := d.filePath(name)
+	file := d.Path(name)
 	tempFile := file + ".new" // a fixed name, so that crashes leave at most one temporary file
 	f, err := os.OpenFile(tempFile, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -113,7 +114,8 @@ func (d JournalDir) writeAtomic(name string, data []byte) error {
 	return syncDir(string(d))
 }
 
-func parseJournal(data []byte) (podip.Checkpoint, error) {
+// Parse decodes and validates a checkpoint.
+func Parse(data []byte) (podip.Checkpoint, error) {
 	var checkpoint podip.Checkpoint
 	if err := json.Unmarshal(data, &checkpoint); err != nil {
 		return podip.Checkpoint{}, err
