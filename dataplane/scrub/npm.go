@@ -27,7 +27,7 @@ func (s *Scrubber) newRestorer(saved map[string]npm.Tombstone) *npm.Restorer {
 		Sets:           s.Sets,
 		LookupReadsAll: s.LookupReadsAll,
 		Save: func(tombstones map[string]npm.Tombstone) error {
-			return saveTombstones(s.Journal, s.BootID, tombstones)
+			return npm.SaveTombstones(s.Journal, s.BootID, tombstones)
 		},
 		Pods:          s.snapshotPods,
 		GetPod:        s.GetPod,

@@ -39,7 +39,7 @@ type Snapshot struct {
 // LoadTombstones tells Plan which set members the agent has restored, and would remove again if no pod needs them. It returns
 // a *journal.CorruptError if the file is invalid.
 func (s *Snapshot) LoadTombstones(dir journal.Dir, bootID string) (err error) {
-	s.tombstones, err = loadTombstones(dir, bootID)
+	s.tombstones, err = npm.LoadTombstones(dir, bootID)
 	return err
 }
 

@@ -102,9 +102,9 @@ func New(options Options) (*Scrubber, error) {
 
 	var tombstones map[string]npm.Tombstone
 	if err == nil {
-		tombstones, err = loadTombstones(s.Journal, s.BootID)
+		tombstones, err = npm.LoadTombstones(s.Journal, s.BootID)
 	}
-	if err != nil && hasTombstonesFile(s.Journal) {
+	if err != nil && npm.HasTombstonesFile(s.Journal) {
 		// Without their tombstones, removed entries cannot be restored. Report that like any other failed restore.
 		s.reportRestore(Restoration{Err: err})
 	}

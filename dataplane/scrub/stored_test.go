@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/dataplane/journal"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -16,7 +17,7 @@ func TestStoredJournalOpens(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		tombstones, err := loadTombstones(sample, checkpoint.BootID)
+		tombstones, err := npm.LoadTombstones(sample, checkpoint.BootID)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -25,7 +26,7 @@ func TestStoredJournalOpens(t *testing.T) {
 		if err := saved.Save(checkpoint); err != nil {
 			t.Fatal(err)
 		}
-		if err := saveTombstones(saved, checkpoint.BootID, tombstones); err != nil {
+		if err := npm.SaveTombstones(saved, checkpoint.BootID, tombstones); err != nil {
 			t.Fatal(err)
 		}
 		for _, name := range []string{"journal", "tombstones"} {

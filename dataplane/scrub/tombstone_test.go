@@ -354,10 +354,10 @@ func TestStartRevokesRestoredMembers(t *testing.T) {
 				withWebIPRemoved(t, func(f *fixture) {
 					f.wait(time.Minute)
 					f.expectNoReleases()
-					beforeStop := testutil.Must(loadTombstones(f.Journal, f.BootID))
+					beforeStop := testutil.Must(npm.LoadTombstones(f.Journal, f.BootID))
 					f.stop()
 					if killed { // after the restores, but before they were saved
-						testutil.NoError(t, saveTombstones(f.Journal, f.BootID, beforeStop))
+						testutil.NoError(t, npm.SaveTombstones(f.Journal, f.BootID, beforeStop))
 					}
 					tc.whileStopped(f)
 
@@ -443,7 +443,7 @@ func TestTombstonesAreSavedBeforeRemoval(t *testing.T) {
 	withSets(t, func(f *fixture) {
 		var saved map[string]npm.Tombstone
 		// Read the file just before the members are removed.
-		f.sets.onRemove = func() { saved = testutil.Must(loadTombstones(f.Journal, f.BootID)) }
+		f.sets.onRemove = func() { saved = testutil.Must(npm.LoadTombstones(f.Journal, f.BootID)) }
 		f.addWebPod()
 		f.releaseWebIP()
 
@@ -451,7 +451,7 @@ func TestTombstonesAreSavedBeforeRemoval(t *testing.T) {
 			t.Errorf("journal had %d tombstones at the time of the removal, want %d", len(saved), len(webSets))
 		}
 		// A different boot ID simulates a reboot.
-		if got := testutil.Must(loadTombstones(f.Journal, "next boot")); len(got) != 0 {
+		if got := testutil.Must(npm.LoadTombstones(f.Journal, "next boot")); len(got) != 0 {
 			t.Errorf("tombstones survived a reboot: %v", got)
 		}
 	})
@@ -486,7 +486,7 @@ func TestSetMembersAreKept(t *testing.T) {
 			wantState:   v1alpha1.Unavailable,
 			setup: func(f *fixture) {
 				// A directory in place of the temporary file makes saves fail.
-				testutil.NoError(f.T, os.MkdirAll(filepath.Join(f.dir, tombstonesName+".new"), 0o700))
+				testutil.NoError(f.T, os.MkdirAll(filepath.Join(f.dir, "tombstones.new"), 0o700))
 			},
 		},
 		{
@@ -496,12 +496,12 @@ func TestSetMembersAreKept(t *testing.T) {
 			wantState:   v1alpha1.Unavailable,
 			setup: func(f *fixture) {
 				fillers := map[string]npm.Tombstone{}
-				for i := range maxTombstones {
+				for i := range npm.MaxTombstones {
 					filler := npm.Tombstone{Set: npmSet(namespaceSet), Text: fmt.Sprint(i)}
 					fillers[filler.ID()] = filler
 				}
 				f.shutDown()
-				testutil.NoError(f.T, saveTombstones(f.Journal, f.BootID, fillers))
+				testutil.NoError(f.T, npm.SaveTombstones(f.Journal, f.BootID, fillers))
 				f.startAndSync()
 			},
 		},
@@ -694,7 +694,7 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 
 				// Count only the tombstones that still wait. The journal may also keep a tombstone that is marked as
 				// restored.
-				saved := testutil.Must(loadTombstones(f.Journal, f.BootID))
+				saved := testutil.Must(npm.LoadTombstones(f.Journal, f.BootID))
 				maps.DeleteFunc(saved, func(_ string, t npm.Tombstone) bool { return t.Restored })
 				got := f.Tombstones()["sets"]
 				if got != tc.wantTombstones || len(saved) != tc.wantTombstones {
@@ -728,7 +728,7 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 func TestCorruptTombstonesAreReported(t *testing.T) {
 	withWebIPRemoved(t, func(f *fixture) {
 		f.shutDown()
-		file := filepath.Join(f.dir, tombstonesName)
+		file := filepath.Join(f.dir, "tombstones")
 		testutil.NoError(t, os.Truncate(file, 200)) // cut off the end of the file
 		f.startAndSync()
 
@@ -819,14 +819,14 @@ func TestRevocationSurvivesCrashAfterRestore(t *testing.T) {
 		// Copy the saved tombstones while the members are still removed. Then pod A gets its IP back, and the Scrubber
 		// restores the members.
 		f.wait(time.Minute)
-		beforeRestore := testutil.Must(loadTombstones(f.Journal, f.BootID))
+		beforeRestore := testutil.Must(npm.LoadTombstones(f.Journal, f.BootID))
 		f.updatePods(webPod)
 		f.expectSets(webSets...)
 
 		// Simulate the crash by putting the old tombstones back. While the agent is down, pod A's label changes from
 		// app=web to app=db. The IP must leave only the set for app=web.
 		f.shutDown()
-		testutil.NoError(t, saveTombstones(f.Journal, f.BootID, beforeRestore))
+		testutil.NoError(t, npm.SaveTombstones(f.Journal, f.BootID, beforeRestore))
 		f.updatePods("A run 10.0.0.1 label=app:db")
 		f.startAndSync()
 		f.wait(retryInterval + f.gracePeriod)

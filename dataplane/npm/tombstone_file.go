@@ -1,4 +1,4 @@
-package scrub
+package npm
 
 import (
 	"encoding/json"
@@ -9,13 +9,12 @@ import (
 	"slices"
 
 	"github.com/unstale/unstale/dataplane/journal"
-	"github.com/unstale/unstale/dataplane/npm"
 )
 
 const (
 	tombstonesName = "tombstones"
-	// maxTombstones allows 40 sets for each IP of a /24 pod CIDR.
-	maxTombstones = 40 * 256
+	// MaxTombstones allows 40 sets for each IP of a /24 pod CIDR.
+	MaxTombstones = 40 * 256
 )
 
 var errJournalFull = errors.New("the journal cannot hold more tombstones; restart the table's writer so that it rebuilds its sets")
@@ -23,14 +22,14 @@ var errJournalFull = errors.New("the journal cannot hold more tombstones; restar
 // tombstoneFile is the JSON body of the tombstones file. It is separate from the pod checkpoint because it is written
 // synchronously, before each removal.
 type tombstoneFile struct {
-	BootID     string          `json:"boot"`
-	Tombstones []npm.Tombstone `json:"tombstones"`
+	BootID     string      `json:"boot"`
+	Tombstones []Tombstone `json:"tombstones"`
 }
 
-// loadTombstones returns the saved tombstones by ID, or none if they are from another boot. It returns a *journal.CorruptError if
+// LoadTombstones returns the saved tombstones by ID, or none if they are from another boot. It returns a *journal.CorruptError if
 // the file is invalid.
-func loadTombstones(d journal.Dir, bootID string) (map[string]npm.Tombstone, error) {
-	tombstones := map[string]npm.Tombstone{}
+func LoadTombstones(d journal.Dir, bootID string) (map[string]Tombstone, error) {
+	tombstones := map[string]Tombstone{}
 	data, found, err := d.ReadFile(tombstonesName)
 	if err != nil || !found {
 		return tombstones, err
@@ -49,14 +48,15 @@ func loadTombstones(d journal.Dir, bootID string) (map[string]npm.Tombstone, err
 	return tombstones, nil
 }
 
-func hasTombstonesFile(d journal.Dir) bool {
+// HasTombstonesFile reports whether the file exists, in whatever state.
+func HasTombstonesFile(d journal.Dir) bool {
 	_, err := os.Lstat(d.Path(tombstonesName))
 	return err == nil
 }
 
-// saveTombstones atomically replaces the tombstones file. It returns errJournalFull if they do not fit.
-func saveTombstones(d journal.Dir, bootID string, tombstones map[string]npm.Tombstone) error {
-	file := tombstoneFile{BootID: bootID, Tombstones: []npm.Tombstone{}}
+// SaveTombstones atomically replaces the tombstones file. It returns errJournalFull if they do not fit.
+func SaveTombstones(d journal.Dir, bootID string, tombstones map[string]Tombstone) error {
+	file := tombstoneFile{BootID: bootID, Tombstones: []Tombstone{}}
 	for _, id := range slices.Sorted(maps.Keys(tombstones)) {
 		file.Tombstones = append(file.Tombstones, tombstones[id])
 	}
@@ -64,7 +64,7 @@ func saveTombstones(d journal.Dir, bootID string, tombstones map[string]npm.Tomb
 	if err != nil {
 		return err
 	}
-	if len(tombstones) > maxTombstones || len(data) > journal.MaxBytes {
+	if len(tombstones) > MaxTombstones || len(data) > journal.MaxBytes {
 		return errJournalFull
 	}
 	if err := d.WriteFile(tombstonesName, data); err != nil {
