@@ -7,40 +7,41 @@ import (
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/ipset"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/dataplane/writer"
 	"github.com/unstale/unstale/status"
 )
 
 // Targets returns the targets of a validated configuration for the given GOOS: the ipsets, the BPF maps, and the
 // enabled built-in tables of that OS. modes is the result of Config.Modes.
-func (c *Kernel) Targets(modes map[string]status.Mode, goos string) []scrub.Target {
+func (c *Kernel) Targets(modes map[string]status.Mode, goos string, cluster npm.Cluster) []scrub.Target {
 	var targets []scrub.Target
-	add := func(t KernelTarget, table dataplane.Table) {
-		targets = append(targets, scrub.Target{
-			Name:    t.Name,
-			Table:   table,
-			Writer:  t.Writer,
-			Scope:   t.Scope,
-			Enforce: modes[t.Name] == status.Enforce,
-		})
+	add := func(name string, table dataplane.Table, scope scrub.Scope, strategy writer.Strategy) {
+		targets = append(targets, scrub.Target{Name: name, Table: table, Scope: scope, Enforce: modes[name] == status.Enforce, Strategy: strategy})
 	}
 
 	for _, set := range c.IPSets {
-		add(set.KernelTarget, ipset.NewTable(set.Selector))
+		var strategy writer.Strategy
+		if set.Writer == AzureNPM {
+			strategy = scrub.SetStrategy{Cluster: cluster}
+		}
+		add(set.Name, ipset.NewTable(set.Selector), set.Scope, strategy)
 	}
 	for _, m := range c.BPFMaps {
-		add(m.KernelTarget, &m.Table)
+		add(m.Name, &m.Table, m.Scope, nil)
 	}
 
 	if goos == "windows" {
 		if c.HNS.Enabled {
-			add(KernelTarget{Name: hns.ACLTargetName, Writer: scrub.PerSandbox, Scope: scrub.ScopeNode}, &hns.ACLTable{Prefix: c.HNS.ACLPrefix, Client: hns.DefaultClient})
-			add(KernelTarget{Name: hns.SetTargetName, Writer: scrub.AzureNPM, Scope: scrub.ScopeCluster}, &hns.SetTable{Client: hns.DefaultClient})
+			acls := &hns.ACLTable{Prefix: c.HNS.ACLPrefix, Client: hns.DefaultClient}
+			add(hns.ACLTargetName, acls, scrub.ScopeNode, scrub.ACLStrategy{Cluster: cluster})
+			add(hns.SetTargetName, &hns.SetTable{Client: hns.DefaultClient}, scrub.ScopeCluster, scrub.SetStrategy{Cluster: cluster})
 		}
 		return targets
 	}
 	if c.Conntrack.Enabled { // the table also holds the IPs of pods on other nodes
-		add(KernelTarget{Name: conntrack.TargetName, Writer: scrub.PerSandbox, Scope: scrub.ScopeCluster}, &conntrack.Table{})
+		add(conntrack.TargetName, &conntrack.Table{}, scrub.ScopeCluster, nil)
 	}
 	return targets
 }

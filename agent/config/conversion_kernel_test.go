@@ -7,6 +7,7 @@ import (
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/dataplane/writer"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -15,17 +16,19 @@ type kernelTargetSummary struct {
 	Name      string
 	Scope     scrub.Scope
 	Enforce   bool
+	Strategy  writer.Strategy
 	ACLPrefix string // set only for the table of HNS ACLs
 }
 
 // summarizeKernelTargets returns a summary of each kernel target that cfg yields on the given GOOS.
 func summarizeKernelTargets(cfg *Config, goos string) []kernelTargetSummary {
 	var summaries []kernelTargetSummary
-	for _, target := range cfg.Kernel.Targets(cfg.Modes(), goos) {
+	for _, target := range cfg.Kernel.Targets(cfg.Modes(), goos, nil) {
 		summary := kernelTargetSummary{
-			Name:    target.Name,
-			Scope:   target.Scope,
-			Enforce: target.Enforce,
+			Name:     target.Name,
+			Scope:    target.Scope,
+			Enforce:  target.Enforce,
+			Strategy: target.Strategy,
 		}
 		if acls, ok := target.Table.(*hns.ACLTable); ok {
 			summary.ACLPrefix = acls.Prefix
@@ -83,8 +86,8 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 // TestKernelTargetsOnWindows verifies when HNS becomes a target on Windows, and in which mode.
 func TestKernelTargetsOnWindows(t *testing.T) {
 	// The expected targets in Report mode.
-	acls := kernelTargetSummary{Name: "hns", Scope: scrub.ScopeNode, ACLPrefix: "azure-acl-"}
-	sets := kernelTargetSummary{Name: "hns-sets", Scope: scrub.ScopeCluster}
+	acls := kernelTargetSummary{Name: "hns", Scope: scrub.ScopeNode, Strategy: scrub.ACLStrategy{}, ACLPrefix: "azure-acl-"}
+	sets := kernelTargetSummary{Name: "hns-sets", Scope: scrub.ScopeCluster, Strategy: scrub.SetStrategy{}}
 
 	for _, test := range []struct {
 		kernel, enforce string
@@ -96,7 +99,7 @@ func TestKernelTargetsOnWindows(t *testing.T) {
 		{kernel: "{}", enforce: "hns, hns-sets", want: []kernelTargetSummary{acls.enforced(), sets.enforced()}},
 		{
 			kernel: "{hns: {aclPrefix: x-}}",
-			want:   []kernelTargetSummary{{Name: "hns", Scope: scrub.ScopeNode, ACLPrefix: "x-"}, sets},
+			want:   []kernelTargetSummary{{Name: "hns", Scope: scrub.ScopeNode, Strategy: scrub.ACLStrategy{}, ACLPrefix: "x-"}, sets},
 		},
 		{kernel: "{hns: {enabled: false}}", want: nil},
 	} {
@@ -119,8 +122,8 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
     writer: PerSandbox
     scope: Node
 `)
-	targets := cfg.Kernel.Targets(cfg.Modes(), "linux")
-	framework.Equal(t, targets[0].Writer, scrub.AzureNPM)
+	targets := cfg.Kernel.Targets(cfg.Modes(), "linux", nil)
+	framework.Equal[writer.Strategy](t, targets[0].Strategy, scrub.SetStrategy{})
 	sets := targets[0].Table.(*ipset.Table)
 	framework.Equal(t, sets.NamePattern, "^x")
 	framework.Equal(t, sets.Types, []string{"hash:ip", "hash:net"})

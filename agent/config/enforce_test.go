@@ -28,7 +28,7 @@ func enforcedTargets(cfg *Config) (names []string) {
 	for _, target := range cfg.StatusTargets() {
 		modes[target.Name] = target.Mode
 	}
-	for _, table := range slices.Concat(cfg.Kernel.Targets(cfg.Modes(), "linux"), cfg.Kernel.Targets(cfg.Modes(), "windows")) {
+	for _, table := range slices.Concat(cfg.Kernel.Targets(cfg.Modes(), "linux", nil), cfg.Kernel.Targets(cfg.Modes(), "windows", nil)) {
 		modes[table.Name] = map[bool]status.Mode{true: status.Enforce}[table.Enforce]
 	}
 	modes[v1alpha1.RecoveryTarget] = cfg.RecoveryOptions("test").Mode

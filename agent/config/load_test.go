@@ -282,7 +282,7 @@ func FuzzParse(f *testing.F) {
 		}
 		// The conversions panic on a malformed value that validation has missed.
 		if cfg.Kernel != nil {
-			cfg.Kernel.Targets(cfg.Modes(), "linux")
+			cfg.Kernel.Targets(cfg.Modes(), "linux", nil)
 		}
 		if cfg.NodeRecovery != nil {
 			cfg.RecoveryOptions("test")

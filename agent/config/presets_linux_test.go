@@ -22,6 +22,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/journal"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
@@ -74,9 +75,10 @@ func runPreset(t *testing.T, preset, pinPath string, spec ebpf.MapSpec, test fun
 			synctest.Test(t, func(t *testing.T) {
 				n := &presetNode{T: t, bpfMap: bpfMap, enforce: mode == status.Enforce}
 				n.scrubber, err = scrub.New(scrub.Options{
-					Targets:     kernel.Targets(cfg.Modes(), "linux"),
+					Targets:     kernel.Targets(cfg.Modes(), "linux", nil),
 					GracePeriod: kernel.GracePeriod.Duration,
 					Cluster:     n,
+					Restorer:    npm.NewRestorer(npm.Options{}),
 					Host:        func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
 					Journal:     journal.Dir(t.TempDir()),
 					OnReports: func(reports []scrub.TargetReport, _ time.Duration) {

@@ -43,10 +43,19 @@ type KernelTarget struct {
 	Name string `json:"name"`
 	// Writer is PerSandbox if the component that fills the table recreates the entries for each new pod sandbox, or AzureNPM
 	// for the ipsets of Azure Network Policy Manager, whose entries the agent restores itself. Required.
-	Writer scrub.Writer `json:"writer"`
+	Writer Writer `json:"writer"`
 	// Scope is Node if the table holds only the IPs of local pods, and Cluster otherwise. Required.
 	Scope scrub.Scope `json:"scope"`
 }
+
+// Writer says how the component that fills a table treats an entry that was removed without its knowledge.
+type Writer string
+
+// Valid writers.
+const (
+	PerSandbox Writer = "PerSandbox"
+	AzureNPM   Writer = "AzureNPM"
+)
 
 // IPSet selects a group of ipsets.
 type IPSet struct {

@@ -52,17 +52,17 @@ func validateKernel(kernel *Kernel, fldPath *field.Path) field.ErrorList {
 		setPath := fldPath.Child("ipsets").Index(i)
 		allErrs = slices.Concat(allErrs,
 			set.Validate(setPath),
-			validateKernelTarget(set.KernelTarget, setPath, scrub.PerSandbox, scrub.AzureNPM),
+			validateKernelTarget(set.KernelTarget, setPath, PerSandbox, AzureNPM),
 		)
 	}
 	for i, m := range kernel.BPFMaps {
 		mapPath := fldPath.Child("bpfMaps").Index(i)
-		allErrs = slices.Concat(allErrs, m.Validate(mapPath), validateKernelTarget(m.KernelTarget, mapPath, scrub.PerSandbox))
+		allErrs = slices.Concat(allErrs, m.Validate(mapPath), validateKernelTarget(m.KernelTarget, mapPath, PerSandbox))
 	}
 	return allErrs
 }
 
-func validateKernelTarget(t KernelTarget, fldPath *field.Path, writers ...scrub.Writer) field.ErrorList {
+func validateKernelTarget(t KernelTarget, fldPath *field.Path, writers ...Writer) field.ErrorList {
 	return slices.Concat(
 		validateEnum(t.Writer, fldPath.Child("writer"), writers...),
 		validateEnum(t.Scope, fldPath.Child("scope"), scrub.ScopeNode, scrub.ScopeCluster),

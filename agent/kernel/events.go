@@ -14,6 +14,7 @@ import (
 	"k8s.io/client-go/tools/record"
 
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/dataplane/writer"
 	"github.com/unstale/unstale/internal/sleep"
 )
 
@@ -79,7 +80,7 @@ func (e *removalEvents) flush() bool {
 	return true
 }
 
-func (c *Cleaner) recordRestore(r scrub.Restoration) {
+func (c *Cleaner) recordRestore(r writer.Restoration) {
 	c.Metrics.ObserveRestore(r)
 	if r.Err == nil {
 		return

@@ -29,6 +29,7 @@ import (
 	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/dataplane/journal"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/internal/sleep"
@@ -60,6 +61,7 @@ type Cleaner struct {
 	removals     *removalEvents
 	kept         keptEntries
 	scrubber     atomic.Pointer[scrub.Scrubber]      // nil until Run has loaded the journal
+	restorer     atomic.Pointer[npm.Restorer]        // likewise
 	reservations atomic.Pointer[hostlocal.Collector] // nil unless it runs
 }
 
@@ -138,8 +140,13 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		defer client.Close()
 		sandboxes = client
 	}
-	targets := c.Config.Targets(c.Modes, runtime.GOOS)
-	options := scrub.Options{
+	targets := c.Config.Targets(c.Modes, runtime.GOOS, c.pods)
+	sets := npm.Options{Sets: &ipset.Table{}, Cluster: c.pods}
+	if runtime.GOOS == "windows" {
+		sets.Sets, sets.LookupReadsAll = &hns.SetTable{Client: hns.TombstoneClient}, true
+	}
+	restorer := npm.NewRestorer(sets)
+	scrubber, err := scrub.New(scrub.Options{
 		Targets:     targets,
 		GracePeriod: c.Config.GracePeriod.Duration,
 		Runtime:     sandboxes,
@@ -147,22 +154,18 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		Host:        dataplane.ReadHost,
 		Journal:     journal.Dir(c.Config.StateDir),
 		BootID:      bootID,
-		Sets:        &ipset.Table{},
-		GetPod:      c.pods.getPod,
+		Restorer:    restorer,
 		OnRelease:   c.Metrics.ObserveRelease,
 		OnReports:   c.OnReports,
 		OnRestore:   c.recordRestore,
 		Log:         c.Log,
 		Now:         time.Now,
-	}
-	if runtime.GOOS == "windows" {
-		options.Sets, options.LookupReadsAll = &hns.SetTable{Client: hns.TombstoneClient}, true
-	}
-	scrubber, err := scrub.New(options)
+	})
 	if err != nil {
 		return fmt.Errorf("create scrubber: %w", err)
 	}
 	c.scrubber.Store(scrubber)
+	c.restorer.Store(restorer)
 
 	informer, registration, err := c.pods.newInformer(newPodHandler(scrubber), c.newWatchErrorHandler(scrubber))
 	if err != nil {
@@ -312,11 +315,10 @@ func (c *Cleaner) AddEarlierSweeps(report *status.TargetReport) {
 // Tombstones returns the number of removed entries that may still have to be restored, by target name. It returns nil
 // until Run has created the scrubber.
 func (c *Cleaner) Tombstones() map[string]int {
-	scrubber := c.scrubber.Load()
-	if scrubber == nil {
-		return nil
+	if restorer := c.restorer.Load(); restorer != nil {
+		return restorer.CountRemoved()
 	}
-	return scrubber.Tombstones()
+	return nil
 }
 
 // newWatchErrorHandler returns a handler that logs watch errors. The handler logs the same error again only if the

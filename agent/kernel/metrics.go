@@ -7,6 +7,7 @@ import (
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/dataplane/writer"
 )
 
 // removalDurationBuckets are in seconds. They are densest just above the default grace period of 10s, and extend to an
@@ -63,7 +64,7 @@ func (m *Metrics) ObserveRemovals(reports []scrub.TargetReport, now time.Time) {
 }
 
 // ObserveRestore counts an attempt to restore an entry.
-func (m *Metrics) ObserveRestore(r scrub.Restoration) {
+func (m *Metrics) ObserveRestore(r writer.Restoration) {
 	if r.Err != nil {
 		m.restoreFailures.Inc()
 		return

@@ -31,7 +31,7 @@ import (
 // podsTimeout limits one pod list, including pagination and retries.
 const podsTimeout = 10 * time.Second
 
-// podClient implements scrub.Cluster using the API server. It is safe for concurrent use.
+// podClient implements scrub.Cluster and npm.Cluster using the API server. It is safe for concurrent use.
 type podClient struct {
 	api *kube.Client
 	// watchClient serves the informer, because api supports neither watches nor protobuf.
@@ -102,9 +102,9 @@ func (c *podClient) getObject(ctx context.Context, ref kube.Ref, obj any) error 
 	return c.api.Get(ctx, ref, obj)
 }
 
-// getPod reads a pod from the API server. The result's Identity has all labels and named ports, whereas a cached or
-// listed pod has a size limit. getPod fails if the pod has been deleted, or replaced by a pod with the same name.
-func (c *podClient) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) {
+// GetPod reads a pod from the API server. The result's Identity has all labels and named ports, whereas a cached or
+// listed pod has a size limit. GetPod fails if the pod has been deleted, or replaced by a pod with the same name.
+func (c *podClient) GetPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) {
 	object := &corev1.Pod{}
 	objectRef := kube.Ref{Resource: kube.Pods, Namespace: ref.Namespace, Name: ref.Name}
 	if err := c.getObject(ctx, objectRef, object); err != nil {

@@ -345,7 +345,7 @@ func TestUndecodableManagedFields(t *testing.T) {
 	if pods, err := client.ListNodePods(t.Context()); err != nil || len(pods) != 1 || len(pods[0].IPs) != 1 {
 		t.Errorf("got pods %v and error %v, want one pod with an IP", pods, err)
 	}
-	if _, err := client.getPod(t.Context(), ref); err != nil {
+	if _, err := client.GetPod(t.Context(), ref); err != nil {
 		t.Error(err)
 	}
 	if policies, err := client.ListPoliciesForPod(t.Context(), ref); err != nil || len(policies) != 1 {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/journal"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/test/framework"
@@ -70,10 +71,6 @@ func (r *replay) ListNodePods(context.Context) ([]podip.Pod, error) {
 
 func (r *replay) EndpointPods(context.Context, netip.Addr) ([]podip.PodRef, error) {
 	return nil, errors.New("unexpected call to EndpointPods")
-}
-
-func (r *replay) ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error) {
-	return nil, errors.New("unexpected call to ListPoliciesForPod")
 }
 
 func (r *replay) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
@@ -301,12 +298,12 @@ func newReplay(t *testing.T, journalDir string, useRuntime bool) *replay {
 	}
 	scrubber, err := scrub.New(scrub.Options{
 		Targets: []scrub.Target{
-			{Name: "table", Table: r.tables[0], Writer: scrub.PerSandbox, Scope: scrub.ScopeNode, Enforce: true},
-			{Name: "npm", Table: r.tables[1], Writer: scrub.AzureNPM, Scope: scrub.ScopeNode, Enforce: true},
+			{Name: "table", Table: r.tables[0], Scope: scrub.ScopeNode, Enforce: true},
+			{Name: "npm", Table: r.tables[1], Strategy: scrub.SetStrategy{}, Scope: scrub.ScopeNode, Enforce: true},
 		},
 		GracePeriod: 10 * time.Second,
 		Runtime:     runtime,
-		Sets:        r.tables[1],
+		Restorer:    npm.NewRestorer(npm.Options{Sets: r.tables[1]}),
 		Cluster:     r,
 		Host:        func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
 		Journal:     journal.Dir(journalDir),

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
 	"runtime"
 	"slices"
@@ -21,8 +22,10 @@ import (
 	"github.com/unstale/unstale/dataplane/cri"
 	"github.com/unstale/unstale/dataplane/hostlocal"
 	"github.com/unstale/unstale/dataplane/journal"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/dataplane/writer"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -51,13 +54,11 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 
 	podCIDRs := sync.OnceValues(func() ([]netip.Prefix, error) { return pods.PodCIDRs(ctx) })
 	v := &View{
-		targets:     cfg.Kernel.Targets(cfg.Modes(), runtime.GOOS),
+		targets:     cfg.Kernel.Targets(cfg.Modes(), runtime.GOOS, pods),
 		gracePeriod: cfg.Kernel.GracePeriod.Duration,
 		slices:      pods.slices.index,
 		pods: scrub.Snapshot{
-			Policies:  pods.ListPoliciesForPod,
 			CIDRs:     func(context.Context) ([]netip.Prefix, error) { return podCIDRs() },
-			GetPod:    pods.getPod,
 			Endpoints: pods.listEndpointsOnce(),
 		},
 	}
@@ -73,8 +74,12 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 	if checkpoint.BootID == bootID { // kernel tables do not survive a reboot
 		v.journal = checkpoint
 	}
-	if err := v.pods.LoadTombstones(journal.Dir(cfg.Kernel.StateDir), bootID); err != nil {
+	tombstones, err := npm.LoadTombstones(journal.Dir(cfg.Kernel.StateDir), bootID)
+	if err != nil {
 		return nil, err
+	}
+	v.pods.Revocations = func(pods []podip.Pod, now time.Time) writer.Revocations {
+		return npm.FindRevocations(slices.Collect(maps.Values(tombstones)), pods, now)
 	}
 
 	if endpoint := cfg.Kernel.RuntimeEndpointFor(runtime.GOOS); endpoint != "" {

@@ -17,6 +17,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/dataplane/writer"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
@@ -94,7 +95,7 @@ func newPopulatedMetrics() *Metrics {
 
 	// Kernel tables. One of two entries is removed 11 seconds after its IP was released.
 	m.Kernel.ObserveRelease(verdict.PodNotFound)
-	m.Kernel.ObserveRestore(scrub.Restoration{Target: "npm-pods"})
+	m.Kernel.ObserveRestore(writer.Restoration{Target: "npm-pods"})
 	releaseTime := time.Now()
 	findings := []scrub.Finding{
 		{Decision: verdict.Decision{Reason: verdict.PodNotFound}, Since: releaseTime, Removed: true},

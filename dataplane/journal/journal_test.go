@@ -25,6 +25,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/journal"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 )
@@ -73,6 +74,7 @@ func idleOptions(dir string) (scrub.Options, *observer.ObservedLogs) {
 		Host:      func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
 		Journal:   journal.Dir(dir),
 		BootID:    sampleBootID,
+		Restorer:  npm.NewRestorer(npm.Options{}),
 		OnReports: func([]scrub.TargetReport, time.Duration) {},
 		Log:       zap.New(core),
 		Now:       time.Now,

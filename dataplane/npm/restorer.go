@@ -14,43 +14,27 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/writer"
 	"github.com/unstale/unstale/internal/sleep"
 )
 
 // PruneInterval is how often all tombstones are compared with the kernel.
 const PruneInterval = time.Minute
 
-// Options configures a Restorer. All fields except LookupReadsAll and Sandboxes are required. The functions may be called
-// concurrently.
+// Options configures a Restorer.
 type Options struct {
+	// Sets is used instead of the tables of the targets, because a tombstone can outlive its target.
 	Sets SetStore
 	// LookupReadsAll says that Sets.Lookup takes as long for one set as for all, so that sets are not looked up one by one.
 	LookupReadsAll bool
-	// Save replaces the tombstones on disk, and returns only once they would survive a crash. It must not retain the map.
-	Save func(map[string]Tombstone) error
-	// Pods returns the node's pods from a cache, in a slice that the Restorer may modify.
-	Pods func() []podip.Pod
-	// GetPod reads a pod from the API server, without truncating its identity.
-	GetPod func(context.Context, podip.PodRef) (podip.Pod, error)
-	// Sandboxes lists the sandboxes in the container runtime. It is nil if no runtime is configured.
-	Sandboxes func(context.Context) ([]podip.Sandbox, error)
-	// RetryInterval is the delay after a failed restore, and between checks for new sandboxes.
-	RetryInterval time.Duration
-	// OnChange is called when Flush may have something to save. It must not block.
-	OnChange func()
-	// OnRevocations is called when the result of Revocations may have changed. It must not block or call the Restorer.
-	OnRevocations func()
-	// OnRestore is called with the result of each attempt to restore a member, except those of Undo.
-	OnRestore func(Tombstone, error)
-	Log       *zap.Logger
-	Now       func() time.Time
+	Cluster        Cluster
 }
 
-// Restorer removes members from the sets of Azure NPM, and restores them for the pods that need them. It is safe for concurrent
-// use. PodsChanged and Revocations do not block on I/O.
+// Restorer is the writer.Restorer for NPM's sets.
 type Restorer struct {
 	options Options
-	// These channels have capacity 1 and are written with notify. Each wakes one goroutine of Run.
+	hooks   writer.Hooks
+	// These channels have capacity 1 and are written with sleep.Wake. Each wakes one goroutine of Run.
 	restoreNeeded chan struct{} // restoreFromCache
 	fetchNeeded   chan struct{} // restoreForTruncatedPods
 
@@ -58,19 +42,22 @@ type Restorer struct {
 	fetched    map[fetchKey]bool // used only by restoreForTruncatedPods
 
 	mu          sync.Mutex
-	revocations Revocations // replaced, never modified; guarded by mu
+	revocations writer.Revocations // replaced, never modified; guarded by mu
 }
 
-// NewRestorer returns a Restorer that continues with the tombstones that were last saved, which are keyed by their ID.
-func NewRestorer(options Options, saved map[string]Tombstone) *Restorer {
-	r := &Restorer{
-		options:       options,
-		restoreNeeded: make(chan struct{}, 1),
-		fetchNeeded:   make(chan struct{}, 1),
-		tombstones:    tombstoneStore{sets: options.Sets, save: options.Save, items: map[string]Tombstone{}},
+// NewRestorer returns a Restorer that has yet to be opened.
+func NewRestorer(options Options) *Restorer {
+	return &Restorer{options: options, restoreNeeded: make(chan struct{}, 1), fetchNeeded: make(chan struct{}, 1)}
+}
+
+// Open loads the tombstones.
+func (r *Restorer) Open(hooks writer.Hooks) error {
+	saved, err := LoadTombstones(hooks.Journal, hooks.BootID)
+	save := func(tombstones map[string]Tombstone) error {
+		return SaveTombstones(hooks.Journal, hooks.BootID, tombstones)
 	}
-	maps.Copy(r.tombstones.items, saved)
-	return r
+	r.hooks, r.tombstones = hooks, tombstoneStore{sets: r.options.Sets, save: save, items: saved}
+	return err
 }
 
 // Run restores members, finds revocations and drops obsolete tombstones until ctx is canceled. It must be called only once.
@@ -85,49 +72,66 @@ func (r *Restorer) Run(ctx context.Context) {
 // PodsChanged makes Run compare the tombstones with the pods again.
 func (r *Restorer) PodsChanged() { sleep.Wake(r.restoreNeeded) }
 
-// Remove saves the tombstones and then removes their members. It returns one outcome per tombstone. If it returns an error, no
-// member was removed. It ignores cancellation of ctx, so that every outcome is known.
-func (r *Restorer) Remove(ctx context.Context, tombstones []Tombstone) ([]dataplane.Outcome, error) {
+// Remove saves a tombstone for each member, and then removes it.
+func (r *Restorer) Remove(ctx context.Context, removals []writer.Removal) ([]dataplane.Outcome, error) {
+	var cache MembershipCache
+	tombstones := make([]Tombstone, len(removals))
+	for i := range removals {
+		tombstones[i] = newTombstone(&removals[i], &cache)
+	}
 	defer sleep.Wake(r.restoreNeeded) // a pod may have acquired one of the IPs just before the tombstones existed
-	defer r.options.OnChange()
+	defer r.hooks.OnChange()
 	return r.tombstones.remove(context.WithoutCancel(ctx), tombstones)
 }
 
-// Undo restores members that Remove has removed, whether or not a pod is known to need them.
+// Undo implements writer.Restorer.
 func (r *Restorer) Undo(ctx context.Context, members []dataplane.Entry) error {
-	defer r.options.OnChange()
+	defer r.hooks.OnChange()
 	var ids []string
 	for _, e := range members {
-		ids = append(ids, tombstoneID(e.Table, e.Text))
+		ids = append(ids, writer.EntryID(e.Table, e.Text))
 	}
 	return errors.Join(slices.Collect(maps.Values(r.tombstones.restore(ctx, ids)))...)
 }
 
-// Removed returns the tombstones of the members that may still have to be restored. It blocks while members are being removed or
-// restored.
-func (r *Restorer) Removed() []Tombstone { return r.tombstones.listRemoved() }
+// CountRemoved returns the number of members that may still have to be restored, by target name. It blocks while members are being
+// removed or restored.
+func (r *Restorer) CountRemoved() map[string]int {
+	counts := map[string]int{}
+	for _, t := range r.tombstones.listRemoved() {
+		counts[t.Target]++
+	}
+	return counts
+}
 
-// Flush saves the tombstones if they have changed. The next call retries a failed write.
-func (r *Restorer) Flush() error { return r.tombstones.flush() }
+// Flush saves the tombstones if they have changed.
+func (r *Restorer) Flush() {
+	if err := r.tombstones.flush(); err != nil {
+		r.hooks.Log.Warn("failed to save tombstones", zap.Error(err))
+	}
+}
 
-// Prune compares tombstones with the kernel, which may drop them or mark them as restored. Each batch of IDs takes one lookup.
-func (r *Restorer) Prune(ctx context.Context, batches ...[]string) {
+// Prune compares tombstones with the kernel, which may drop them or mark them as restored.
+func (r *Restorer) Prune(ctx context.Context, ids []string) { r.pruneBatches(ctx, ids) }
+
+// pruneBatches takes one lookup for each batch of IDs.
+func (r *Restorer) pruneBatches(ctx context.Context, batches ...[]string) {
 	var lastErr error
 	for _, ids := range batches {
 		lastErr = cmp.Or(r.tombstones.prune(ctx, ids), lastErr)
 	}
 	if lastErr != nil && ctx.Err() == nil {
-		r.options.Log.Warn("failed to check tombstones", zap.Error(lastErr))
+		r.hooks.Log.Warn("failed to check tombstones", zap.Error(lastErr))
 	}
-	r.options.OnChange()
+	r.hooks.OnChange()
 	sleep.Wake(r.restoreNeeded)
 }
 
 // runTombstoneMaintenance periodically drops obsolete tombstones and checks for new sandboxes, until ctx is canceled.
 func (r *Restorer) runTombstoneMaintenance(ctx context.Context) {
 	var pruneAt time.Time
-	for sleep.For(ctx, r.options.RetryInterval) == nil {
-		if now := r.options.Now(); !now.Before(pruneAt) {
+	for sleep.For(ctx, r.hooks.RetryInterval) == nil {
+		if now := r.hooks.Now(); !now.Before(pruneAt) {
 			pruneAt = now.Add(PruneInterval)
 			bySet := map[string][]string{} // one set at a time, so that restores are not delayed
 			for _, t := range r.tombstones.list() {
@@ -137,7 +141,7 @@ func (r *Restorer) runTombstoneMaintenance(ctx context.Context) {
 					bySet[t.Set] = append(bySet[t.Set], t.ID())
 				}
 			}
-			r.Prune(ctx, slices.Collect(maps.Values(bySet))...)
+			r.pruneBatches(ctx, slices.Collect(maps.Values(bySet))...)
 		}
 		r.restoreForSandboxes(ctx)
 	}
@@ -157,7 +161,7 @@ func (r *Restorer) runOnSignal(ctx context.Context, signals <-chan struct{}, rec
 
 		retry = nil
 		if succeeded := reconcile(ctx); !succeeded {
-			retry = time.After(r.options.RetryInterval)
+			retry = time.After(r.hooks.RetryInterval)
 		}
 	}
 }
@@ -199,9 +203,9 @@ func (r *Restorer) restoreFromCache(ctx context.Context) bool {
 	defer sleep.Wake(r.fetchNeeded)
 	var pods []podip.Pod
 	if !r.tombstones.isEmpty() {
-		pods = r.options.Pods()
+		pods = r.hooks.Pods()
 		if r.tombstones.markMoved(pods) {
-			r.options.OnChange()
+			r.hooks.OnChange()
 		}
 	}
 	defer r.updateRevocations(pods)
@@ -228,16 +232,16 @@ func (r *Restorer) restoreForTruncatedPods(ctx context.Context) bool {
 	}
 
 	succeeded := true
-	for ip, pods := range holdersByIP(r.options.Pods()) {
+	for ip, pods := range holdersByIP(r.hooks.Pods()) {
 		for _, cached := range pods {
 			if cached.Identity.IsComplete() || removed[ip] == 0 {
 				continue
 			}
 			key := fetchKey{identity: cached.Identity, removed: removed[ip]}
 			if !previous[key] {
-				pod, err := r.options.GetPod(ctx, cached.PodRef)
+				pod, err := r.options.Cluster.GetPod(ctx, cached.PodRef)
 				if err != nil && ctx.Err() == nil {
-					r.options.Log.Warn("failed to get a pod with oversized labels", zap.Stringer("pod", cached.PodRef), zap.Error(err))
+					r.hooks.Log.Warn("failed to get a pod with oversized labels", zap.Stringer("pod", cached.PodRef), zap.Error(err))
 				}
 				if err != nil || !r.restoreForHolders(ctx, holdersByIP([]podip.Pod{pod})) {
 					succeeded = false
@@ -253,15 +257,15 @@ func (r *Restorer) restoreForTruncatedPods(ctx context.Context) bool {
 // restoreForSandboxes restores the set members of pods whose status does not show their new sandbox yet. The kubelet reports
 // it only after it has started all containers, which a slow image pull or a postStart hook delays.
 func (r *Restorer) restoreForSandboxes(ctx context.Context) {
-	if r.options.Sandboxes == nil || len(r.tombstones.listRemoved()) == 0 {
+	if r.hooks.Sandboxes == nil || len(r.tombstones.listRemoved()) == 0 {
 		return
 	}
-	waiting := slices.DeleteFunc(r.options.Pods(), func(p podip.Pod) bool { return !p.NeedsIP() && !p.HasLostSandbox() })
+	waiting := slices.DeleteFunc(r.hooks.Pods(), func(p podip.Pod) bool { return !p.NeedsIP() && !p.HasLostSandbox() })
 	if len(waiting) == 0 {
 		return
 	}
 
-	sandboxes, _ := r.options.Sandboxes(ctx) // sweeps report the error
+	sandboxes, _ := r.hooks.Sandboxes(ctx) // sweeps report the error
 	current := holders{}
 	for _, sandbox := range sandboxes {
 		for i := range waiting {
@@ -317,11 +321,11 @@ func (r *Restorer) restoreMembers(ctx context.Context, tombstones []Tombstone) b
 		if !attempted {
 			continue // obsolete or already restored
 		}
-		r.options.OnRestore(t, err)
+		r.hooks.OnRestore(writer.Restoration{Target: t.Target, Entry: t.Entry(), Pod: t.Pod, Err: err})
 		if err != nil {
 			allRestored = false
 		}
 	}
-	r.options.OnChange()
+	r.hooks.OnChange()
 	return allRestored
 }

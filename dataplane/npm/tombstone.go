@@ -2,9 +2,11 @@ package npm
 
 import (
 	"net/netip"
+	"time"
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/writer"
 )
 
 // Tombstone records a removed set member that its writer may still consider present. It is self-contained, so that it can
@@ -27,10 +29,24 @@ type Tombstone struct {
 	Value      []byte     `json:"value,omitempty"`
 }
 
-// ID identifies the member across all sets.
-func (t *Tombstone) ID() string { return tombstoneID(t.Set, t.Text) }
+func newTombstone(removal *writer.Removal, cache *MembershipCache) Tombstone {
+	e := &removal.Entry
+	t := Tombstone{
+		Target: removal.Target, Pod: removal.Pod,
+		Set: e.Table, Generation: e.Generation, IP: e.IP, Text: e.Text, Key: e.Key, Value: e.Value,
+	}
+	// Several pods may have released the IP. NPM attributes the member to the last one that belonged in the set.
+	var last time.Time
+	for _, r := range removal.Releases {
+		if !r.HeldUntil.Before(last) && cache.Belongs(r.Identity, e) {
+			t.Pod, last = r.Pod, r.HeldUntil
+		}
+	}
+	return t
+}
 
-func tombstoneID(set, text string) string { return set + " " + text }
+// ID identifies the member across all sets.
+func (t *Tombstone) ID() string { return writer.EntryID(t.Set, t.Text) }
 
 // Entry returns the member as it was read from its set.
 func (t *Tombstone) Entry() dataplane.Entry {

@@ -48,8 +48,8 @@ func LoadTombstones(d journal.Dir, bootID string) (map[string]Tombstone, error) 
 	return tombstones, nil
 }
 
-// HasTombstonesFile reports whether the file exists, in whatever state.
-func HasTombstonesFile(d journal.Dir) bool {
+// HasFile implements writer.Restorer.
+func (*Restorer) HasFile(d journal.Dir) bool {
 	_, err := os.Lstat(d.Path(tombstonesName))
 	return err == nil
 }

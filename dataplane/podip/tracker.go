@@ -18,7 +18,7 @@ type Release struct {
 	IP  netip.Addr
 	// Identity is the pod's identity at the time of the release, or nil if unknown.
 	Identity *Identity
-	// Reason is IPReleased, PodFinished, PodNotFound or SandboxLost. Package scrub adds releases with NotMember.
+	// Reason is IPReleased, PodFinished, PodNotFound or SandboxLost. It is NotMember in writer.Revocations.
 	Reason verdict.Reason
 	// Since is when the release was observed.
 	Since time.Time

@@ -8,12 +8,13 @@ import (
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/writer"
 )
 
 // findLocalClaim returns a possible owner of e on this node, or nil. In order of precedence, it checks host interfaces,
 // pod statuses, the runtime's sandboxes, the host's SandboxIPs, HNS endpoints and pod annotations. It ignores the status and
 // annotations of a pod that lost its sandbox according to one of the given releases, because both may still list the old IP.
-func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
+func (live *liveState) findLocalClaim(strategy writer.Strategy, e *dataplane.Entry, releases []*podip.Release) *Claim {
 	if name, ok := live.network.IPs[e.IP]; ok {
 		return &Claim{Reason: verdict.IPInUse, Owner: "host interface " + name, Host: true}
 	}
@@ -26,7 +27,7 @@ func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Rele
 	var statusClaim, annotationClaim *Claim
 	for i := range live.pods {
 		pod := &live.pods[i]
-		if hasSandboxLossRelease(releases, pod) || !live.mayOwnEntry(pod.PodRef, e) {
+		if hasSandboxLossRelease(releases, pod) || !live.mayOwn(strategy, pod.PodRef, e) {
 			continue
 		}
 		if e.AnyIP(pod.HasIP) {
@@ -47,7 +48,7 @@ func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Rele
 
 	for i := range live.sandboxes {
 		sandbox := &live.sandboxes[i]
-		if !e.AnyIP(sandbox.HasIP) || !live.mayOwnEntry(sandbox.Pod, e) {
+		if !e.AnyIP(sandbox.HasIP) || !live.mayOwn(strategy, sandbox.Pod, e) {
 			continue
 		}
 		owner := "a sandbox of pod " + sandbox.Pod.String()
@@ -64,6 +65,16 @@ func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Rele
 		return &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox attached to HNS endpoint " + e.Endpoint}
 	}
 	return annotationClaim
+}
+
+// mayOwn returns false only if the strategy, which may be nil, knows that e is not meant for the pod.
+func (live *liveState) mayOwn(strategy writer.Strategy, pod podip.PodRef, e *dataplane.Entry) bool {
+	if strategy == nil {
+		return true
+	}
+	answers, queried := live.answers[strategy]
+	excluded := queried && answers.Excludes(pod, *e)
+	return strategy.MayOwn(pod, *e) && !excluded
 }
 
 func (live *liveState) isAnnotated(p *podip.Pod, e *dataplane.Entry) bool {

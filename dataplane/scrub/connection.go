@@ -25,12 +25,7 @@ func precheckConnection(e *Evidence) (verdict.Decision, bool) {
 // amendForConnection keeps a connection that may be closing, or whose age is unknown. It removes one that is older than the pod
 // that now has the IP.
 func amendForConnection(e *Evidence, decision verdict.Decision) verdict.Decision {
-	connection := e.Entry.Connection
-	if connection == nil {
-		return decision
-	}
-
-	claim := e.anyClaim()
+	connection, claim := e.Entry.Connection, e.anyClaim()
 	switch {
 	case e.PodTerminating && connection.TCP:
 		return verdict.Keep.Because(verdict.PodTerminating,

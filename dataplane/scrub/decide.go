@@ -10,15 +10,6 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// Scope indicates which pods' IPs a table holds.
-type Scope string
-
-// Valid scopes.
-const (
-	ScopeNode    Scope = "Node"    // pods on this node
-	ScopeCluster Scope = "Cluster" // pods on any node
-)
-
 // Claim is evidence that an IP is in use.
 type Claim struct {
 	Reason  verdict.Reason // IPInUse, SandboxExists or IPInAnnotation
@@ -34,7 +25,7 @@ func (c *Claim) keep() verdict.Decision {
 // Evidence is the input to Decide.
 type Evidence struct {
 	Entry       dataplane.Entry
-	Tombstones  bool // a removed entry is restored if a pod needs it
+	Restorable  bool // the Restorer brings a removed entry back if a pod needs it
 	GracePeriod time.Duration
 	Now         time.Time
 
@@ -52,19 +43,17 @@ type Evidence struct {
 	RemoteClaim     *Claim
 	PodTerminating  bool // the releasing pod exists and is terminating
 	SandboxMayExist bool // the releasing pod has a sandbox, or the runtime is unverified
-	// NonMember names the pod that now holds the IP, if the entry's set or NetworkPolicy is known not to select it.
+	MayLeaveNode    bool // the IP is outside the node's pod CIDRs; see Target.needsLocalIP
+	// NonMember and Veto come from the target's Strategy; see writer.Amendment.
 	NonMember string
-	// LacksACLs names a pod with the IP, if a NetworkPolicy selects it that has no ACL on the entry's endpoint.
-	LacksACLs    string
-	Unattributed bool // the set member is not known to belong to a pod that released the IP
-	MayLeaveNode bool // the IP is outside the node's pod CIDRs; see Target.needsLocalIP
+	Veto      *verdict.Decision
 }
 
 // Decide returns whether to remove an entry, keep it or wait, and why. It returns Remove only if the live queries succeeded,
 // the entry is stale, and a later pod that needs the entry would get it back. docs/reference/reasons.md describes the reasons.
 //
 // The common rule is that an entry is stale if its IP was released, the grace period has ended, and nothing claims the IP.
-// Each kind of entry can then amend that decision.
+// Four amendments can then change that decision.
 func Decide(e Evidence) verdict.Decision {
 	// The IP must have been released, and the grace period must have ended.
 	if decision, decided := Precheck(e); decided {
@@ -90,15 +79,21 @@ func Decide(e Evidence) verdict.Decision {
 		decision = claim.keep()
 	}
 
-	// The order matters. The first two can remove an entry despite a claim, and the last two can only prevent a removal.
-	decision = amendForConnection(&e, decision)
-	decision = amendForNonMember(&e, decision)
-	decision = amendForACL(&e, decision)
-	decision = amendForSetMember(&e, decision)
-
+	// The order of the amendments is a safety rule. The first two can remove an entry despite a claim, so they precede the last
+	// two, which can only prevent a removal.
+	if e.Entry.Connection != nil {
+		decision = amendForConnection(&e, decision)
+	}
+	if e.NonMember != "" {
+		decision = verdict.Remove.Because(verdict.NotMember,
+			"pod "+e.NonMember+" now holds the IP and is not selected by the entry's set or policy")
+	}
+	if decision.Verdict == verdict.Remove && e.Veto != nil {
+		decision = *e.Veto
+	}
 	// If the IP's next pod is on another node, this agent would not notice that the pod lacks the entry.
 	if decision.Verdict == verdict.Remove && e.MayLeaveNode {
-		return verdict.Keep.Because(verdict.NotNodeLocal,
+		decision = verdict.Keep.Because(verdict.NotNodeLocal,
 			decision.Message+", but the IP is outside the Node's podCIDRs; set kernel.nodeLocalIPs if IPs never move between nodes")
 	}
 	return decision
@@ -147,7 +142,7 @@ func Precheck(e Evidence) (verdict.Decision, bool) {
 func (e *Evidence) anyClaim() *Claim { return cmp.Or(e.Claim, e.RemoteClaim) }
 
 // needsRuntime reports whether the container runtime must confirm the release. A kubelet can report a lost sandbox that
-// still works, and only a tombstone would bring the entry back.
+// still works, and only the Restorer would bring the entry back.
 func (e *Evidence) needsRuntime() bool {
-	return e.Release.Reason == verdict.SandboxLost && !e.Tombstones
+	return e.Release.Reason == verdict.SandboxLost && !e.Restorable
 }

@@ -31,6 +31,8 @@ func staleEvidence() Evidence {
 	}
 }
 
+var veto = verdict.Keep.Because(verdict.ReleaseNotObserved, "the Strategy objects")
+
 // TestDecide verifies the verdict and the reason for each rule of Decide. Each case starts from evidence that yields Remove,
 // and changes only the fields that it covers. In that evidence, pod A was deleted at testutil.Epoch, and the grace period has
 // just ended. Release.NotBefore is the time until which the containers of a force-deleted pod may still run.
@@ -63,8 +65,8 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.PodFinished,
 		},
 		{
-			name:        "set not attributed",
-			change:      func(e *Evidence) { e.Unattributed = true },
+			name:        "veto",
+			change:      func(e *Evidence) { e.Veto = &veto },
 			wantVerdict: verdict.Keep,
 			wantReason:  verdict.ReleaseNotObserved,
 		},
@@ -84,11 +86,14 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.NotMember,
 		},
 		{
-			// The entries of a NetworkPolicy are read only from endpoints that are attached to a sandbox.
-			name:        "policy entry without holder",
-			change:      func(e *Evidence) { e.Entry.Policy = "ns-p" },
+			name: "veto, IP reused by non-member",
+			change: func(e *Evidence) {
+				e.Claim = localOwner
+				e.NonMember = "ns/b"
+				e.Veto = &veto
+			},
 			wantVerdict: verdict.Keep,
-			wantReason:  verdict.SandboxExists,
+			wantReason:  verdict.ReleaseNotObserved,
 		},
 		{
 			name:        "no release",
@@ -140,18 +145,18 @@ func TestDecide(t *testing.T) {
 			wantReason:  verdict.SandboxLost,
 		},
 		{
-			name: "sandbox lost with tombstones",
+			name: "sandbox lost with a Restorer",
 			change: func(e *Evidence) {
-				e.Tombstones = true
+				e.Restorable = true
 				e.Release.Reason = verdict.SandboxLost
 			},
 			wantVerdict: verdict.Remove,
 			wantReason:  verdict.SandboxLost,
 		},
 		{
-			name: "sandbox lost with tombstones, within grace period",
+			name: "sandbox lost with a Restorer, within grace period",
 			change: func(e *Evidence) {
-				e.Tombstones = true
+				e.Restorable = true
 				e.Now = testutil.Epoch.Add(gracePeriod - time.Nanosecond)
 				e.Release.Reason = verdict.SandboxLost
 			},
@@ -614,7 +619,7 @@ func TestDecideOrder(t *testing.T) {
 				e.NonMember = ""
 
 				// The next two fields override only Remove, so they have no effect until the last steps.
-				e.Unattributed = true
+				e.Veto = &veto
 				e.MayLeaveNode = true
 			},
 		},
@@ -636,7 +641,7 @@ func TestDecideOrder(t *testing.T) {
 		},
 		{
 			wantReason: verdict.ReleaseNotObserved,
-			advance:    func() { e.Unattributed = false },
+			advance:    func() { e.Veto = nil },
 		},
 		{
 			wantReason: verdict.NotNodeLocal,
@@ -676,7 +681,7 @@ func TestDecideMessages(t *testing.T) {
 		{
 			change: func(e *Evidence) {
 				e.Release.Reason = verdict.SandboxLost
-				e.Tombstones = true
+				e.Restorable = true
 			},
 			wantSubstring: "pod ns/a has lost its sandbox",
 		},
@@ -744,11 +749,11 @@ func referenceShouldRemove(e Evidence) bool {
 	if e.Release == nil {
 		return false
 	}
-	tableAllowsRemoval := !e.Unattributed && !e.MayLeaveNode
+	tableAllowsRemoval := e.Veto == nil && !e.MayLeaveNode
 	if c := e.Entry.Connection; c != nil && c.Started.Compare(e.HeldUntil) >= 0 {
 		return false
 	}
-	released := e.Release.Reason != verdict.SandboxLost || e.Tombstones || e.HasRuntime && !e.SandboxMayExist
+	released := e.Release.Reason != verdict.SandboxLost || e.Restorable || e.HasRuntime && !e.SandboxMayExist
 	if !tableAllowsRemoval || e.Entry.Peer || !released {
 		return false
 	}
@@ -779,12 +784,7 @@ func referenceHasNoOwner(e Evidence) bool {
 	if connection != nil && connection.Started.IsZero() {
 		return false
 	}
-	if ipInUse {
-		return connection != nil && referencePredatesOwner(e)
-	}
-
-	// An ACL is on an attached endpoint, which uses the IP.
-	return e.Entry.Policy == ""
+	return !ipInUse || connection != nil && referencePredatesOwner(e)
 }
 
 // referencePredatesOwner reports whether the entry's connection is known to have started more than a second before the pod
@@ -815,7 +815,7 @@ func randomEvidence(r *rand.Rand) Evidence {
 		Entry:       dataplane.Entry{Table: "t", Text: "10.0.0.1", IP: testutil.IP("10.0.0.1")},
 		GracePeriod: gracePeriod,
 	}
-	e.Tombstones = oneIn(2)
+	e.Restorable = oneIn(2)
 	e.Now = timeWithin(60)
 	e.Queried = !rarely()
 	e.Claim = pick(r,
@@ -828,11 +828,12 @@ func randomEvidence(r *rand.Rand) Evidence {
 	e.HasRuntime = oneIn(2)
 	e.SandboxMayExist = e.HasRuntime && oneIn(2)
 
-	e.Entry.Policy = rarelySet()
 	e.QueryError = rarelySet()
 	e.NonMember = rarelySet()
 	e.Entry.Peer = rarely()
-	e.Unattributed = rarely()
+	if rarely() {
+		e.Veto = &veto
+	}
 	e.MayLeaveNode = rarely()
 
 	// Connections and pods start within a few seconds of each other, so that either can be the older one.

@@ -23,6 +23,7 @@ import (
 	"github.com/unstale/unstale/dataplane/journal"
 	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/writer"
 )
 
 // gracePeriod is the time between the release of an IP and the removal of its entries, unless a test changes it.
@@ -120,8 +121,8 @@ func (c *fakeCluster) ListPoliciesForPod(_ context.Context, pod podip.PodRef) ([
 	return c.policies[pod.UID], nil
 }
 
-// getPod implements Options.GetPod.
-func (c *fakeCluster) getPod(_ context.Context, pod podip.PodRef) (podip.Pod, error) {
+// GetPod returns a local pod with its whole identity.
+func (c *fakeCluster) GetPod(_ context.Context, pod podip.PodRef) (podip.Pod, error) {
 	requestName := "get " + pod.Name
 	return c.findLocalPod(requestName, pod.UID)
 }
@@ -210,7 +211,8 @@ func (r *fakeRuntime) setError(err error) {
 // format of parsePodSpec.
 type fixture struct {
 	*testing.T
-	*Scrubber // replaced by each call of start
+	*Scrubber               // replaced by each call of start
+	restorer  *npm.Restorer // likewise
 
 	dir       string // holds the journal
 	api       *fakeCluster
@@ -297,10 +299,9 @@ func newFixture(t *testing.T, dir string, targets ...targetSpec) *fixture {
 	return f
 }
 
-// newNodeTarget returns a node-scoped target in Enforce mode. Its writer recreates the entries for each new sandbox, so
-// removals need no tombstones.
+// newNodeTarget returns a node-scoped target in Enforce mode. Its writer recreates the entries for each new sandbox.
 func newNodeTarget(name string, table dataplane.Table) Target {
-	return Target{Name: name, Table: table, Writer: PerSandbox, Scope: ScopeNode, Enforce: true}
+	return Target{Name: name, Table: table, Scope: ScopeNode, Enforce: true}
 }
 
 // start runs a new Scrubber on the existing journal and tables, as after an agent restart. The Scrubber does not sweep until
@@ -313,23 +314,24 @@ func (f *fixture) start() {
 	if f.runtime != nil {
 		runtime = f.runtime
 	}
+	sets := npm.Options{Sets: f.sets, Cluster: f.api}
+	if f.hnsSets != nil {
+		sets.Sets, sets.LookupReadsAll = f.hnsSets, true
+	}
+	f.restorer = npm.NewRestorer(sets)
 	options := Options{
 		Targets:     slices.Clone(f.targets),
 		GracePeriod: f.gracePeriod,
 		Runtime:     runtime,
 		Cluster:     f.api,
-		GetPod:      f.api.getPod,
 		Host:        f.readHost,
-		Sets:        f.sets,
+		Restorer:    f.restorer,
 		Journal:     journal.Dir(f.dir),
 		BootID:      "boot",
 		OnReports:   f.recordSweep,
 		OnRestore:   f.countFailedRestore,
 		Log:         zap.New(core),
 		Now:         time.Now,
-	}
-	if f.hnsSets != nil {
-		options.Sets, options.LookupReadsAll = f.hnsSets, true
 	}
 	scrubber, err := New(options)
 	if err != nil {
@@ -396,7 +398,7 @@ func (f *fixture) recordSweep(reports []TargetReport, _ time.Duration) {
 }
 
 // countFailedRestore implements Options.OnRestore.
-func (f *fixture) countFailedRestore(r Restoration) {
+func (f *fixture) countFailedRestore(r writer.Restoration) {
 	if r.Err != nil {
 		f.failedRestores.Add(1)
 	}

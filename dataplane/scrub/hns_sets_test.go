@@ -89,7 +89,7 @@ func withHNSSets(t *testing.T, test func(*fixture, *fakeHNS)) {
 	withFixture(t, func(f *fixture) {
 		service := &fakeHNS{network: "azure", policies: webPolicies(webSets...)}
 		table := &hns.SetTable{Client: hns.NewClient(service)}
-		f.targets = []Target{{Name: hns.SetTargetName, Table: table, Writer: AzureNPM, Scope: ScopeCluster, Enforce: true}}
+		f.targets = []Target{{Name: hns.SetTargetName, Table: table, Strategy: SetStrategy{Cluster: f.api}, Scope: ScopeCluster, Enforce: true}}
 		f.hnsSets = &hns.SetTable{Client: hns.NewClient(service)}
 		f.reload()
 		f.updatePods(webPod)
@@ -205,7 +205,7 @@ func TestHNSSetsDeleted(t *testing.T) {
 		service.withLock(func() { service.policies = nil })
 		f.wait(npm.PruneInterval)
 		service.expectCalls(f.T, "read azure", "read Calico")
-		if got := f.Tombstones(); len(got) > 0 {
+		if got := f.restorer.CountRemoved(); len(got) > 0 {
 			f.Errorf("got tombstones %v, want none", got)
 		}
 	})

@@ -1,7 +1,6 @@
 package scrub
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -199,6 +198,7 @@ func withHNS(t *testing.T, endpoints []hns.Endpoint, test func(*fixture, *fakeHN
 	withFixture(t, func(f *fixture) {
 		service := &fakeHNS{endpoints: endpoints}
 		f.targets = []Target{newNodeTarget(hns.ACLTargetName, newACLTable(service))}
+		f.targets[0].Strategy = ACLStrategy{Cluster: f.api}
 		f.reload()
 		f.wait(time.Second)
 		service.drainCalls() // discard the calls of the initial sweep
@@ -657,22 +657,13 @@ func TestHNSPlan(t *testing.T) {
 		newEndpoint("E", "10.0.0.1", webACL, "azure-acl-ns-both"),
 		newEndpoint("F", "10.0.0.2", webACL),
 	}}
-	targets := []Target{{
-		Name:   hns.ACLTargetName,
-		Table:  newACLTable(service),
-		Writer: PerSandbox,
-		Scope:  ScopeNode,
-	}}
 
 	// Pod A has released its IP ("A run" lists none) to pod B. Only the policy "both" selects pod B. Pod C's IP was
 	// never released.
 	journal := newCheckpoint("A run 10.0.0.1")
 	pods := newSnapshot([]string{"A run", "B run 10.0.0.1", "C run 10.0.0.2"}, nil)
-	var requests []string
-	pods.Policies = func(_ context.Context, pod podip.PodRef) ([]string, error) {
-		requests = append(requests, pod.Name)
-		return []string{"both"}, nil
-	}
+	api := &fakeCluster{localPods: map[string]podip.Pod{"B": pods.Node[1]}, policies: map[string][]string{"B": {"both"}}}
+	targets := []Target{{Name: hns.ACLTargetName, Table: newACLTable(service), Scope: ScopeNode, Strategy: ACLStrategy{Cluster: api}}}
 
 	reports := Plan(t.Context(), targets, journal, pods, emptyHost, time.Second, testutil.Epoch)
 	var got []string
@@ -687,7 +678,7 @@ func TestHNSPlan(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got findings %q, want %q", got, want)
 	}
-	if !slices.Equal(requests, []string{"b"}) {
-		t.Errorf("got policy lookups for pods %v, want [b]", requests)
+	if want := []string{policiesRequest("b")}; !slices.Equal(api.requests, want) {
+		t.Errorf("got API requests %q, want %q", api.requests, want)
 	}
 }

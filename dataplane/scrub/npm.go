@@ -7,47 +7,32 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/writer"
 	"github.com/unstale/unstale/internal/sleep"
 )
 
-// Restoration is the result of an attempt to restore an entry.
-type Restoration struct {
-	Target string
-	Entry  dataplane.Entry
-	// Pod is the affected pod. If the tombstones file could not be loaded, all fields except Err are zero.
-	Pod podip.PodRef
-	Err error
-}
-
-func (s *Scrubber) newRestorer(saved map[string]npm.Tombstone) *npm.Restorer {
-	options := npm.Options{
-		Sets:           s.Sets,
-		LookupReadsAll: s.LookupReadsAll,
-		Save: func(tombstones map[string]npm.Tombstone) error {
-			return npm.SaveTombstones(s.Journal, s.BootID, tombstones)
-		},
+// restorerHooks returns what the Restorer needs from the Scrubber.
+func (s *Scrubber) restorerHooks() writer.Hooks {
+	hooks := writer.Hooks{
+		Journal:       s.Journal,
+		BootID:        s.BootID,
 		Pods:          s.snapshotPods,
-		GetPod:        s.GetPod,
 		RetryInterval: retryInterval,
 		OnChange:      func() { sleep.Wake(s.saveNeeded) },
 		OnRevocations: func() { sleep.Wake(s.scheduleChanged) },
-		OnRestore: func(t npm.Tombstone, err error) {
-			s.reportRestore(Restoration{Target: t.Target, Entry: t.Entry(), Pod: t.Pod, Err: err})
-		},
-		Log: s.Log,
-		Now: s.Now,
+		OnRestore:     s.reportRestore,
+		Log:           s.Log,
+		Now:           s.Now,
 	}
 	if s.Runtime != nil { // taking the method value of a nil interface would panic
-		options.Sandboxes = s.Runtime.Sandboxes
+		hooks.Sandboxes = s.Runtime.Sandboxes
 	}
-	return npm.NewRestorer(options, saved)
+	return hooks
 }
 
-// RestoreUnheld restores the removed set members that their writer may still count on; see [npm.Restorer.RestoreUnheld]. Call it
-// after Run has returned, unless another Scrubber follows at once.
+// RestoreUnheld restores the removed entries that their writer may still count on. Call it after Run has returned, unless another
+// Scrubber follows at once.
 func (s *Scrubber) RestoreUnheld(ctx context.Context) {
 	s.mu.Lock()
 	pods, synced := s.tracker.Pods(), s.synced
@@ -55,18 +40,8 @@ func (s *Scrubber) RestoreUnheld(ctx context.Context) {
 	if !synced {
 		return // an IP may have a holder that is not known yet
 	}
-	s.restorer.RestoreUnheld(ctx, pods)
+	s.Restorer.RestoreUnheld(ctx, pods)
 	s.saveJournal()
-}
-
-// Tombstones returns the number of removed entries that may still have to be restored, by target name. It blocks while
-// entries are being removed or restored.
-func (s *Scrubber) Tombstones() map[string]int {
-	counts := map[string]int{}
-	for _, t := range s.restorer.Removed() {
-		counts[t.Target]++
-	}
-	return counts
 }
 
 func (s *Scrubber) snapshotPods() []podip.Pod {
@@ -75,7 +50,7 @@ func (s *Scrubber) snapshotPods() []podip.Pod {
 	return s.tracker.Pods()
 }
 
-func (s *Scrubber) reportRestore(r Restoration) {
+func (s *Scrubber) reportRestore(r writer.Restoration) {
 	log := s.Log.With(zap.String("target", r.Target), zap.String("table", r.Entry.Table),
 		zap.String("entry", r.Entry.Text), zap.Stringer("pod", r.Pod))
 	if r.Err != nil {
@@ -89,12 +64,12 @@ func (s *Scrubber) reportRestore(r Restoration) {
 }
 
 // scheduledReleasesLocked returns the releases of pods, followed by the revocations.
-func (s *Scrubber) scheduledReleasesLocked(revocations npm.Revocations) []*podip.Release {
+func (s *Scrubber) scheduledReleasesLocked(revocations writer.Revocations) []*podip.Release {
 	return slices.AppendSeq(s.tracker.Releases(), maps.Values(revocations))
 }
 
 // retryRevocations reschedules the revocations that a sweep covered, with a backoff that an update of the IP's pod skips.
-// Those whose member is gone end before that.
+// Those whose entry is gone end before that.
 func (s *Scrubber) retryRevocations(ctx context.Context, sw *sweep) {
 	var ids []string
 	s.mu.Lock()
@@ -106,6 +81,6 @@ func (s *Scrubber) retryRevocations(ctx context.Context, sw *sweep) {
 	}
 	s.mu.Unlock()
 	if len(ids) > 0 {
-		s.restorer.Prune(ctx, ids)
+		s.Restorer.Prune(ctx, ids)
 	}
 }

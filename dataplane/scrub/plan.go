@@ -13,9 +13,8 @@ import (
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/conntrack"
-	"github.com/unstale/unstale/dataplane/journal"
-	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/writer"
 )
 
 // Snapshot is a Cluster backed by fixed pod lists, for use by Plan.
@@ -25,22 +24,10 @@ type Snapshot struct {
 	Endpoints func(context.Context, netip.Addr) ([]podip.PodRef, error)
 	// Runtime is the node's container runtime. Optional.
 	Runtime Runtime
-	// Policies returns the names of the NetworkPolicies that select a pod. It is called only for entries that have
-	// Policy set.
-	Policies func(context.Context, podip.PodRef) ([]string, error)
-	// GetPod is as in Options. It is called only for pods with a truncated identity.
-	GetPod func(context.Context, podip.PodRef) (podip.Pod, error)
-	// CIDRs returns the node's pod CIDRs. It is called only for targets that need tombstones or have ScopeCluster.
+	// CIDRs returns the node's pod CIDRs. It is called only for targets that need the Restorer or have ScopeCluster.
 	CIDRs func(context.Context) ([]netip.Prefix, error)
-
-	tombstones map[string]npm.Tombstone
-}
-
-// LoadTombstones tells Plan which set members the agent has restored, and would remove again if no pod needs them. It returns
-// a *journal.CorruptError if the file is invalid.
-func (s *Snapshot) LoadTombstones(dir journal.Dir, bootID string) (err error) {
-	s.tombstones, err = npm.LoadTombstones(dir, bootID)
-	return err
+	// Revocations returns those that the agent's Restorer would find for the given pods, starting at the given time. Optional.
+	Revocations func([]podip.Pod, time.Time) writer.Revocations
 }
 
 // PodCIDRs implements Cluster.
@@ -52,11 +39,6 @@ func (s *Snapshot) ListNodePods(context.Context) ([]podip.Pod, error) { return s
 // EndpointPods implements Cluster.
 func (s *Snapshot) EndpointPods(ctx context.Context, ip netip.Addr) ([]podip.PodRef, error) {
 	return s.Endpoints(ctx, ip)
-}
-
-// ListPoliciesForPod implements Cluster.
-func (s *Snapshot) ListPoliciesForPod(ctx context.Context, pod podip.PodRef) ([]string, error) {
-	return s.Policies(ctx, pod)
 }
 
 // planLimit bounds the memory of a plan, which often runs in the agent's container. It is both the number of entries that are
@@ -81,13 +63,15 @@ func Plan(
 	cachedPods := tracker.Pods()
 
 	p := planner{cachedPods: cachedPods, released: dataplane.NewIPFilter(), start: sweep{
-		sources:     sources{cluster: pods, host: host, runtime: pods.Runtime, getPod: pods.GetPod},
+		sources:     sources{cluster: pods, host: host, runtime: pods.Runtime},
 		now:         now,
 		gracePeriod: gracePeriod,
 		releases:    groupByIP(tracker.Releases()),
-		revocations: npm.FindRevocations(slices.Collect(maps.Values(pods.tombstones)), cachedPods, now),
 		due:         map[netip.Addr]bool{},
 	}}
+	if pods.Revocations != nil {
+		p.start.revocations = pods.Revocations(cachedPods, now)
+	}
 	for _, release := range slices.AppendSeq(tracker.Releases(), maps.Values(p.start.revocations)) {
 		p.start.due[release.IP] = true
 		p.released.Add(release.IP)
@@ -156,11 +140,10 @@ func (p *planner) decide(ctx context.Context, batch tableScan) TargetReport {
 	sw := p.start
 	sw.tables = []tableScan{batch}
 	// Unlike a real sweep, look up the owner of every entry, so that the report can explain why each one is kept.
-	queries := ipQueries{}
-	for _, e := range batch.entries {
-		queries.add(&batch.target, e)
+	for i := range batch.entries {
+		sw.candidates = append(sw.candidates, candidate{&batch.target, &batch.entries[i]})
 	}
-	sw.liveState = sw.fetchLiveState(ctx, queries, p.cachedPods)
+	sw.refreshLiveState(ctx, p.cachedPods, sw.now)
 	sw.now = p.end
 	report := sw.buildReports()[0]
 
@@ -172,7 +155,7 @@ func (p *planner) decide(ctx context.Context, batch tableScan) TargetReport {
 			sw.now = sw.removableAt(f.IP)
 			f.Decision, _ = sw.decideEntry(&batch.target, f.Entry)
 		case verdict.NewerThanRelease: // the connections of the IP's next pod are live
-			if claim := cmp.Or(sw.findLocalClaim(&f.Entry, sw.releases[f.IP]), sw.remoteClaims[f.IP]); claim != nil {
+			if claim := cmp.Or(sw.findLocalClaim(batch.target.Strategy, &f.Entry, sw.releases[f.IP]), sw.remoteClaims[f.IP]); claim != nil {
 				f.Decision = claim.keep()
 			}
 		}
@@ -221,7 +204,7 @@ func (s *Snapshot) FindUnused(
 	}
 	unused := map[netip.Addr]bool{}
 	for ip := range ips {
-		if ip.IsLoopback() || live.findLocalClaim(&dataplane.Entry{IP: ip}, nil) != nil {
+		if ip.IsLoopback() || live.findLocalClaim(nil, &dataplane.Entry{IP: ip}, nil) != nil {
 			continue
 		}
 		endpoints, err := s.Endpoints(ctx, ip)

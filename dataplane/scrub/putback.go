@@ -11,6 +11,7 @@ import (
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/writer"
 	"github.com/unstale/unstale/internal/sleep"
 )
 
@@ -115,7 +116,7 @@ func decidePutBack(r *removal, sandboxes []podip.Sandbox, host dataplane.HostSta
 
 // noteRemovals remembers the removed entries for as long as a starting pod might need them. live must be from after the removal.
 func (s *Scrubber) noteRemovals(t *Target, findings []*Finding, live *liveState) {
-	if s.Runtime == nil || t.needsTombstones() { // tombstones already bring an entry back to any pod that needs it
+	if s.Runtime == nil || t.needsRestorer() { // the Restorer already brings an entry back to any pod that needs it
 		return
 	}
 	now, starting := s.Now(), findStartingPods(live.pods, live.sandboxes)
@@ -210,7 +211,7 @@ func (s *Scrubber) restoreRemoval(ctx context.Context, r *removal, decision verd
 	r.entries = slices.DeleteFunc(r.entries, func(e dataplane.Entry) (restored bool) {
 		err := r.target.Table.Restore(ctx, []dataplane.Entry{e})
 		if err == nil || !r.failed {
-			s.reportRestore(Restoration{Target: r.target.Name, Entry: e, Pod: pod, Err: err})
+			s.reportRestore(writer.Restoration{Target: r.target.Name, Entry: e, Pod: pod, Err: err})
 		}
 		return err == nil
 	})

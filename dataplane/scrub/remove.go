@@ -12,8 +12,8 @@ import (
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/writer"
 	"github.com/unstale/unstale/internal/deadline"
 )
 
@@ -42,10 +42,10 @@ func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findin
 	}
 }
 
-// undoRemovals restores entries that removeBatch has just removed, and updates their tombstones.
+// undoRemovals restores entries that removeBatch has just removed.
 func (s *Scrubber) undoRemovals(ctx context.Context, t *Target, findings []*Finding) error {
-	if t.needsTombstones() {
-		return s.restorer.Undo(ctx, findingEntries(findings))
+	if t.needsRestorer() {
+		return s.Restorer.Undo(ctx, findingEntries(findings))
 	}
 	return t.Table.Restore(ctx, findingEntries(findings))
 }
@@ -64,12 +64,12 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 	// Cancellation is ignored, so that every outcome is known.
 	var outcomes []dataplane.Outcome
 	var err error
-	if t.needsTombstones() {
-		tombstones := make([]npm.Tombstone, len(toRemove))
+	if t.needsRestorer() {
+		removals := make([]writer.Removal, len(toRemove))
 		for i, f := range toRemove {
-			tombstones[i] = sw.newTombstone(t.Name, f)
+			removals[i] = writer.Removal{Target: t.Name, Entry: f.Entry, Pod: f.Pod, Releases: sw.releases[f.IP]}
 		}
-		outcomes, err = s.restorer.Remove(ctx, tombstones)
+		outcomes, err = s.Restorer.Remove(ctx, removals)
 	} else {
 		outcomes = t.Table.Remove(context.WithoutCancel(ctx), findingEntries(toRemove))
 	}
@@ -158,14 +158,13 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
 	ctx, cancel := context.WithTimeout(context.Background(), deadline.Of(verifyTimeout))
 	defer cancel()
 
-	queries := ipQueries{}
-	for _, f := range attempted {
-		queries.add(t, f.Entry)
-	}
 	cachedPods, releases := s.snapshotTracker()
 	afterRemoval := *sw
-	afterRemoval.releases = releases
-	afterRemoval.liveState = afterRemoval.fetchLiveState(ctx, queries, cachedPods)
+	afterRemoval.releases, afterRemoval.candidates = releases, nil
+	for _, f := range attempted {
+		afterRemoval.candidates = append(afterRemoval.candidates, candidate{t, &f.Entry})
+	}
+	afterRemoval.refreshLiveState(ctx, cachedPods, s.Now())
 
 	var stillStale, toRestore []*Finding
 	var reverted []*Finding // excludes failed removals, which keep the message that describes their failure
@@ -202,7 +201,7 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
 	}
 	if err != nil && !errors.Is(err, dataplane.ErrRecreated) {
 		for _, f := range toRestore {
-			s.reportRestore(Restoration{Target: t.Name, Entry: f.Entry, Pod: f.Pod, Err: err})
+			s.reportRestore(writer.Restoration{Target: t.Name, Entry: f.Entry, Pod: f.Pod, Err: err})
 		}
 	}
 }

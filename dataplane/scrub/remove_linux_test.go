@@ -17,6 +17,7 @@ import (
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/dataplane/journal"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -92,9 +93,8 @@ func TestSandboxStartsDuringRemoval(t *testing.T) {
 				GracePeriod: gracePeriod,
 				Runtime:     runtime,
 				Cluster:     f.api,
-				GetPod:      f.api.getPod,
 				Host:        dataplane.ReadHost,
-				Sets:        f.sets,
+				Restorer:    npm.NewRestorer(npm.Options{}),
 				Journal:     journal.Dir(f.dir),
 				OnReports:   f.recordSweep,
 				Log:         zap.NewNop(),

@@ -253,7 +253,7 @@ func TestRuntimeDisabled(t *testing.T) {
 func TestPlanQueriesRuntime(t *testing.T) {
 	table := newMemTable(t, "t")
 	table.put("10.0.0.1", "10.0.0.2")
-	targets := []Target{{Name: "t", Table: table, Writer: PerSandbox, Scope: ScopeNode}}
+	targets := []Target{{Name: "t", Table: table, Scope: ScopeNode}}
 
 	// Pod A had both IPs, and no longer exists.
 	journal := podip.Checkpoint{Pods: []podip.PodRecord{{

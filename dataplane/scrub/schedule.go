@@ -12,8 +12,7 @@ import (
 const (
 	// maxIPsPerSweep bounds the duration of a sweep, and paces bulk removals.
 	maxIPsPerSweep = 64
-	// retryInterval is the delay after a failed sweep or restore, and between checks of tombstones against sandboxes. For
-	// sweeps, it doubles up to recheckInterval.
+	// retryInterval is the delay after a failed sweep or restore. For sweeps, it doubles up to recheckInterval.
 	retryInterval = 2 * time.Second
 	// recheckInterval is the delay before a kept entry is re-evaluated. It doubles up to maxRecheckInterval so that
 	// long-lived entries, as in Report mode, cause little API server load.

@@ -15,12 +15,12 @@ import (
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/journal"
-	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/writer"
 	"github.com/unstale/unstale/internal/sleep"
 )
 
-// Options configures a Scrubber. All fields except Runtime, LookupReadsAll, OnRelease and OnRestore are required.
+// Options configures a Scrubber. All fields except Runtime, OnRelease and OnRestore are required.
 type Options struct {
 	Targets     []Target
 	GracePeriod time.Duration // between the release of an IP and the removal of its entries
@@ -29,21 +29,15 @@ type Options struct {
 	Host        func() (dataplane.HostState, error)
 	Journal     journal.Dir
 	BootID      string // see dataplane.BootID
+	Restorer    writer.Restorer
 
-	// Sets removes and restores the entries of all targets that need tombstones. It is used instead of Target.Table
-	// because a tombstone can outlive its target.
-	Sets npm.SetStore
-	// LookupReadsAll says that Sets.Lookup takes as long for one set as for all, so that sets are not looked up one by one.
-	LookupReadsAll bool
-	// GetPod reads a pod from the API server. Unlike Cluster, it does not truncate the identity.
-	GetPod func(context.Context, podip.PodRef) (podip.Pod, error)
 	// OnRelease is called for each newly scheduled release. It runs under the Scrubber's lock and must not call the
 	// Scrubber.
 	OnRelease func(verdict.Reason)
 	// OnReports is called after each sweep, on the goroutine that called Run.
 	OnReports func(reports []TargetReport, took time.Duration)
 	// OnRestore is called for each entry that is restored for a pod and for each failed restore, possibly concurrently.
-	OnRestore func(Restoration)
+	OnRestore func(writer.Restoration)
 	Log       *zap.Logger
 	Now       func() time.Time
 }
@@ -56,7 +50,6 @@ type Scrubber struct {
 	scheduleChanged chan struct{} // the sweep loop
 	saveNeeded      chan struct{} // runJournalWriter
 
-	restorer *npm.Restorer
 	// peersRemovedAt has the IPs whose peer entries were removed within the last peerWindow. Only sweeps use it.
 	peersRemovedAt map[netip.Addr]time.Time
 	failures       map[string]failures // by target; used only by updateStates
@@ -99,24 +92,21 @@ func New(options Options) (*Scrubber, error) {
 		s.Log.Info("ignoring journal from a previous boot", zap.Int("pods", len(checkpoint.Pods)))
 		checkpoint = podip.Checkpoint{}
 	}
+	s.tracker = podip.NewTracker(checkpoint)
 
-	var tombstones map[string]npm.Tombstone
 	if err == nil {
-		tombstones, err = npm.LoadTombstones(s.Journal, s.BootID)
+		err = s.Restorer.Open(s.restorerHooks())
 	}
-	if err != nil && npm.HasTombstonesFile(s.Journal) {
-		// Without their tombstones, removed entries cannot be restored. Report that like any other failed restore.
-		s.reportRestore(Restoration{Err: err})
+	if err != nil && s.Restorer.HasFile(s.Journal) {
+		// The entries that it has removed cannot be restored. Report that like any other failed restore.
+		s.reportRestore(writer.Restoration{Err: err})
 	}
 	if corrupt, ok := errors.AsType[*journal.CorruptError](err); ok {
-		err = corrupt.Quarantine() // continue without tombstones
+		err = corrupt.Quarantine()
 	}
 	if err != nil {
 		return nil, err
 	}
-
-	s.tracker = podip.NewTracker(checkpoint)
-	s.restorer = s.newRestorer(tombstones)
 	return s, nil
 }
 
@@ -152,7 +142,7 @@ func (s *Scrubber) updateTracker(mutate func(now time.Time)) {
 	if s.synced && s.tracker.Changed() {
 		sleep.Wake(s.saveNeeded)
 	}
-	s.restorer.PodsChanged()
+	s.Restorer.PodsChanged()
 	sleep.Wake(s.scheduleChanged)
 }
 
@@ -173,7 +163,7 @@ func (s *Scrubber) Releases() []podip.Release {
 func (s *Scrubber) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	workers.Go(func() { s.runJournalWriter(ctx) })
-	workers.Go(func() { s.restorer.Run(ctx) })
+	workers.Go(func() { s.Restorer.Run(ctx) })
 
 	// Deferred calls run in reverse order, so the last save happens after the workers have stopped.
 	defer s.finishPutBack(ctx) // after the save, because no release is observed during this wait
@@ -219,7 +209,7 @@ func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 		return s.checkAt, s.watchErr != nil
 	}
 
-	releases := s.scheduledReleasesLocked(s.restorer.Revocations())
+	releases := s.scheduledReleasesLocked(s.Restorer.Revocations())
 	for _, release := range s.schedule.update(releases, s.GracePeriod) {
 		if isRevocation := release.Reason == verdict.NotMember; !isRevocation && s.OnRelease != nil {
 			s.OnRelease(release.Reason)
@@ -249,11 +239,9 @@ func (s *Scrubber) runJournalWriter(ctx context.Context) {
 	}
 }
 
-// saveJournal writes the tombstones and the pod checkpoint if they have changed. The next call retries a failed write.
+// saveJournal writes the Restorer's state and the pod checkpoint if they have changed. The next call retries a failed write.
 func (s *Scrubber) saveJournal() {
-	if err := s.restorer.Flush(); err != nil {
-		s.Log.Warn("failed to save tombstones", zap.Error(err))
-	}
+	s.Restorer.Flush()
 
 	s.mu.Lock()
 	// Until the initial pod list is complete, a checkpoint would overwrite the journal with partial state.
@@ -294,9 +282,9 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 			zap.Stringer("ip", release.IP), zap.Stringer("pod", release.Pod))
 	}
 	s.checkAt = now.Add(recheckInterval) // every sweep checks the table states
-	revocations := s.restorer.Revocations()
+	revocations := s.Restorer.Revocations()
 	sw := &sweep{
-		sources:        sources{cluster: s.Cluster, host: s.Host, runtime: s.Runtime, getPod: s.GetPod},
+		sources:        sources{cluster: s.Cluster, host: s.Host, runtime: s.Runtime},
 		now:            now,
 		gracePeriod:    s.GracePeriod,
 		due:            s.schedule.dueIPs(s.scheduledReleasesLocked(revocations), now, s.maxIPs),
@@ -338,8 +326,8 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 }
 
 var (
-	// promptRetryReasons stand for a failure, a conflict, a sandbox that may be about to release the IP, or ACLs that may be
-	// about to be added.
+	// promptRetryReasons stand for a failure, a conflict, a sandbox that may be about to release the IP, or entries that a
+	// writer may be about to add.
 	promptRetryReasons = []verdict.Reason{verdict.Unconfirmed, verdict.Modified, verdict.SandboxExists, verdict.PolicyNotApplied}
 	// recheckReasons keep an entry that may become removable, for example when an annotation expires. Any other reason
 	// to keep an entry calls for no further sweep.

@@ -1,93 +1,90 @@
 package scrub
 
 import (
-	"cmp"
 	"context"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/writer"
 )
 
-// amendForSetMember prevents the removal of a set member if the agent could not tell when to restore it.
-func amendForSetMember(e *Evidence, decision verdict.Decision) verdict.Decision {
-	if decision.Verdict == verdict.Remove && e.Unattributed {
-		return verdict.Keep.Because(verdict.ReleaseNotObserved,
-			e.Release.Describe()+", but the set cannot be attributed to its namespace, labels or ports")
-	}
-	return decision
-}
+// SetStrategy is the writer.Strategy for NPM's sets. A member is meant for the pods that belong in its set.
+type SetStrategy struct{ Cluster npm.Cluster }
 
-// addTombstoneEvidence fills in the evidence for a set member that the agent would have to restore for a later pod. That
-// works only if it is known which pods belong in the set.
-func (sw *sweep) addTombstoneEvidence(evidence *Evidence) {
-	e := &evidence.Entry
-	evidence.QueryError = cmp.Or(evidence.QueryError, sw.identityErrors[e.IP])
+// NeedsRestorer returns true. NPM compares against its own cache, and so never adds a member again on Linux, and on Windows only
+// when the set next changes.
+func (SetStrategy) NeedsRestorer() bool { return true }
 
-	// At least one pod that released the IP must belong in the set, now or before an earlier removal. Otherwise, nothing
-	// explains why the member exists, and nothing tells when to restore it.
-	belongedInSet := func(release *podip.Release) bool { return sw.memberships.Belongs(release.Identity, e) }
-	evidence.Unattributed = sw.revocations.Of(e) == nil && !slices.ContainsFunc(sw.releases[e.IP], belongedInSet)
+// MayOwn returns true, because the name of a set is a hash.
+func (SetStrategy) MayOwn(podip.PodRef, dataplane.Entry) bool { return true }
 
-	holders := sw.findHolders(e) // the pods that now hold the IP
-	mayBelong := func(pod *podip.Pod) bool {
-		if !pod.Identity.IsComplete() { // assume that it belongs, unless fetchTruncatedPods has shown otherwise
-			return !sw.excluded[podEntry{uid: pod.UID, table: e.Table, text: e.Text}]
-		}
-		return sw.memberships.Belongs(pod.Identity, e)
-	}
-	if len(holders) > 0 && !slices.ContainsFunc(holders, mayBelong) {
-		evidence.NonMember = holders[0].PodRef.String()
-	}
+type setAnswers struct {
+	memberships npm.MembershipCache
+	// outside is true if a pod's cached identity is truncated, and GetPod showed that the pod does not belong in the entry's set.
+	outside map[podEntry]bool
+	errors  map[netip.Addr]string // of GetPod
 }
 
 type podEntry struct{ uid, table, text string }
 
-// fetchTruncatedPods gets the pods with ip from the API server if they have too many labels or ports to cache. For each
-// such pod and each entry, live.excluded records whether the pod is outside the entry's set. Otherwise, a pod could use
-// oversized labels to stay in the sets of the IP's previous pod.
-func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip netip.Addr, entries []dataplane.Entry) {
-	holders := live.findHolders(&entries[0]) // all entries have the same IP, so any of them will do
-	seen := map[string]bool{}                // a pod can be both listed and cached
-	for _, holder := range holders {
-		if holder.Identity.IsComplete() || seen[holder.UID] {
-			continue
-		}
-		seen[holder.UID] = true
+// Query gets the pods that hold the IPs from the API server, if they have too many labels or ports to cache. Otherwise, a pod could
+// use oversized labels to stay in the sets of the IP's previous pod.
+func (s SetStrategy) Query(ctx context.Context, node writer.Node, entriesByIP map[netip.Addr][]dataplane.Entry) writer.Answers {
+	answers := &setAnswers{outside: map[podEntry]bool{}, errors: map[netip.Addr]string{}}
+	for ip, entries := range entriesByIP {
+		seen := map[string]bool{}
+		for _, holder := range findHolders(&node, &entries[0]) { // all entries have the same IP, so any of them will do
+			if holder.Identity.IsComplete() || seen[holder.UID] {
+				continue
+			}
+			seen[holder.UID] = true
 
-		pod, err := s.getPod(ctx, holder.PodRef)
-		if err != nil {
-			live.identityErrors[ip] = err.Error()
-			continue
-		}
+			pod, err := s.Cluster.GetPod(ctx, holder.PodRef)
+			if err != nil {
+				answers.errors[ip] = err.Error()
+				continue
+			}
 
-		// The pod belongs in very many sets, so cache only the entries' sets.
-		cache := npm.MembershipCache{Sets: map[string]bool{}}
-		for _, e := range entries {
-			cache.Sets[e.Table] = true
-		}
-		for _, e := range entries {
-			key := podEntry{uid: pod.UID, table: e.Table, text: e.Text}
-			live.excluded[key] = !cache.Belongs(pod.Identity, &e)
+			// The pod belongs in very many sets, so cache only the entries' sets.
+			cache := npm.MembershipCache{Sets: map[string]bool{}}
+			for _, e := range entries {
+				cache.Sets[e.Table] = true
+			}
+			for _, e := range entries {
+				answers.outside[podEntry{uid: pod.UID, table: e.Table, text: e.Text}] = !cache.Belongs(pod.Identity, &e)
+			}
 		}
 	}
+	return answers
 }
 
-func (sw *sweep) newTombstone(target string, f *Finding) npm.Tombstone {
-	t := npm.Tombstone{
-		Target: target, Pod: f.Pod,
-		Set: f.Table, Generation: f.Generation, IP: f.IP, Text: f.Text, Key: f.Key, Value: f.Value,
+// Excludes returns false. Every holder of the IP has a claim, which yields only if none of them belongs in the set.
+func (*setAnswers) Excludes(podip.PodRef, dataplane.Entry) bool { return false }
+
+// Amend vetoes the removal of a member if the agent could not tell when to restore it.
+func (a *setAnswers) Amend(node writer.Node, e dataplane.Entry, release *podip.Release, _ bool) writer.Amendment {
+	amendment := writer.Amendment{QueryError: a.errors[e.IP]}
+
+	// At least one pod that released the IP must belong in the set, now or before an earlier removal. Otherwise, nothing
+	// explains why the member exists.
+	belongedInSet := func(r *podip.Release) bool { return a.memberships.Belongs(r.Identity, &e) }
+	if node.Revocations.Of(&e) == nil && !slices.ContainsFunc(node.Releases[e.IP], belongedInSet) {
+		amendment.Veto = new(verdict.Keep.Because(verdict.ReleaseNotObserved,
+			release.Describe()+", but the set cannot be attributed to its namespace, labels or ports"))
 	}
-	// Several pods may have released the IP. The writer attributes the member to the last one that belonged in the set.
-	var last time.Time
-	for _, r := range sw.releases[f.IP] {
-		if !r.HeldUntil.Before(last) && sw.memberships.Belongs(r.Identity, &f.Entry) {
-			t.Pod, last = r.Pod, r.HeldUntil
+
+	mayBelong := func(pod *podip.Pod) bool {
+		if !pod.Identity.IsComplete() {
+			return !a.outside[podEntry{uid: pod.UID, table: e.Table, text: e.Text}]
 		}
+		return a.memberships.Belongs(pod.Identity, &e)
 	}
-	return t
+	if holders := findHolders(&node, &e); len(holders) > 0 && !slices.ContainsFunc(holders, mayBelong) {
+		amendment.NonMember = holders[0].PodRef.String()
+	}
+	return amendment
 }

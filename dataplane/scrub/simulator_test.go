@@ -20,6 +20,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/journal"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
@@ -302,10 +303,6 @@ func (sim *simulator) EndpointPods(_ context.Context, ip netip.Addr) ([]podip.Po
 	return listEndpoints(sim.allPods(), ip), nil
 }
 
-func (sim *simulator) ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error) {
-	return nil, errors.New("unexpected call: no table has policy entries")
-}
-
 // simRoamingIP is the only IP outside the node's pod CIDRs.
 var simRoamingIP = testutil.IP("fd00::1")
 
@@ -498,6 +495,7 @@ func (sim *simulator) startAgent(scenario int) {
 		Runtime:     sim.runtime(),
 		Cluster:     sim,
 		Host:        sim.Host,
+		Restorer:    npm.NewRestorer(npm.Options{}),
 		Journal:     journal.Dir(sim.dir),
 		BootID:      fmt.Sprint("boot", sim.boots),
 		OnReports:   func([]TargetReport, time.Duration) {},

@@ -84,7 +84,7 @@ func (s *Scrubber) updateStates(ctx context.Context, sw *sweep, reports []Target
 		nodeError = "watch the node's pods: " + s.watchErr.Error()
 	}
 
-	pending := groupByIP(s.scheduledReleasesLocked(s.restorer.Revocations()))
+	pending := groupByIP(s.scheduledReleasesLocked(s.Restorer.Revocations()))
 	var backoff time.Duration
 	for i := range reports {
 		report := &reports[i]

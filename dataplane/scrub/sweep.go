@@ -10,8 +10,8 @@ import (
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/writer"
 )
 
 // sweep holds the entries and live query results for one batch of IPs. It is not safe for concurrent use.
@@ -20,16 +20,15 @@ type sweep struct {
 	now         time.Time // the time against which grace periods are evaluated
 	gracePeriod time.Duration
 	releases    map[netip.Addr][]*podip.Release // all releases, by IP
-	revocations npm.Revocations
+	revocations writer.Revocations
 	due         map[netip.Addr]bool // IPs covered by this sweep
 	tables      []tableScan         // in the order of the targets
-	queries     ipQueries           // set by queryOwners
+	candidates  []candidate         // the entries that the live queries cover
 	queriedAt   time.Time           // when the live queries started
 	// confirmedAt replaces now in the decisions just before a removal, because a slow sweep can outlast peerWindow.
 	confirmedAt    time.Time
 	peersRemovedAt map[netip.Addr]time.Time // see Scrubber
 	liveState
-	memberships npm.MembershipCache
 }
 
 type tableScan struct {
@@ -112,10 +111,10 @@ func isOtherEnd(a, b *dataplane.Entry) bool {
 // decideEntry returns the decision on an entry, and the release behind it, if any. Several pods may have released the IP in
 // turn, and any of them may have owned the entry, so the most conservative decision wins.
 func (sw *sweep) decideEntry(target *Target, e dataplane.Entry) (verdict.Decision, *podip.Release) {
-	releases := sw.releasesFor(&e)
+	releases := sw.releasesFor(target, &e)
 	if len(releases) == 0 {
 		// Look up the current owner only to explain why the entry is kept.
-		claim := cmp.Or(sw.findLocalClaim(&e, nil), sw.remoteClaims[e.IP])
+		claim := cmp.Or(sw.findLocalClaim(target.Strategy, &e, nil), sw.remoteClaims[e.IP])
 		return Decide(Evidence{Entry: e, Claim: claim}), nil
 	}
 
@@ -140,18 +139,18 @@ func (sw *sweep) decideEntry(target *Target, e dataplane.Entry) (verdict.Decisio
 	return safestDecision, decidingRelease
 }
 
-// releasesFor returns the releases of e.IP by pods that may have owned e, and any revocation of e. If a NetworkPolicy produced
-// e, only pods in the policy's namespace qualify. The caller must not modify the result.
-func (sw *sweep) releasesFor(e *dataplane.Entry) []*podip.Release {
+// releasesFor returns the releases of e.IP by pods that may have owned e, and any revocation of e. The caller must not modify the
+// result.
+func (sw *sweep) releasesFor(t *Target, e *dataplane.Entry) []*podip.Release {
 	if r := sw.revocations.Of(e); r != nil {
 		return append(slices.Clip(sw.releases[e.IP]), r)
 	}
-	if e.Policy == "" {
+	if t.Strategy == nil {
 		return sw.releases[e.IP]
 	}
 	var releases []*podip.Release
 	for _, release := range sw.releases[e.IP] {
-		if matchesPolicyNamespace(e, release.Pod) {
+		if t.Strategy.MayOwn(release.Pod, *e) {
 			releases = append(releases, release)
 		}
 	}
@@ -163,7 +162,7 @@ var verdictPriority = map[verdict.Verdict]int{verdict.Remove: 0, verdict.Wait: 1
 
 // needsQuery reports whether e might be removed, in which case its IP must be checked for a current owner.
 func (sw *sweep) needsQuery(target *Target, e dataplane.Entry) bool {
-	releases := sw.releasesFor(&e)
+	releases := sw.releasesFor(target, &e)
 	for _, release := range releases {
 		evidence := sw.buildEvidence(target, e, release)
 		if _, decided := Precheck(evidence); decided {
@@ -176,7 +175,7 @@ func (sw *sweep) needsQuery(target *Target, e dataplane.Entry) bool {
 func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) Evidence {
 	evidence := Evidence{
 		Entry:          e,
-		Tombstones:     t.needsTombstones(),
+		Restorable:     t.needsRestorer(),
 		GracePeriod:    sw.gracePeriod,
 		Now:            cmp.Or(sw.confirmedAt, sw.now),
 		PeersRemovedAt: sw.peersRemovedAt[e.IP],
@@ -191,40 +190,30 @@ func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) E
 		}
 	}
 	if sw.queried && sw.queryError == "" {
-		sw.addOwnerEvidence(&evidence, t)
-		if t.needsLocalIP(&e) {
-			evidence.QueryError = cmp.Or(evidence.QueryError, sw.podCIDRsError)
-			evidence.MayLeaveNode = !slices.ContainsFunc(sw.podCIDRs, func(cidr netip.Prefix) bool { return cidr.Contains(e.IP) })
-		}
-		if t.needsTombstones() {
-			sw.addTombstoneEvidence(&evidence)
-		}
+		sw.addLiveEvidence(&evidence, t)
 	}
 	return evidence
 }
 
-// addOwnerEvidence sets QueryError if the live queries are not sufficient to decide on this entry.
-func (sw *sweep) addOwnerEvidence(evidence *Evidence, t *Target) {
+// addLiveEvidence sets QueryError if the live queries are not sufficient to decide on this entry.
+func (sw *sweep) addLiveEvidence(evidence *Evidence, t *Target) {
 	e, release := &evidence.Entry, evidence.Release
-	evidence.Claim = sw.findLocalClaim(e, sw.releases[e.IP])
+	evidence.Claim = sw.findLocalClaim(t.Strategy, e, sw.releases[e.IP])
 	evidence.PodTerminating = sw.isTerminating(release.Pod)
 	hasSandbox := slices.ContainsFunc(sw.sandboxes, func(s podip.Sandbox) bool { return s.Pod.UID == release.Pod.UID })
 	evidence.SandboxMayExist = sw.runtime != nil && (hasSandbox || !sw.runtimeVerified)
 
-	if evidence.Claim != nil {
-		if e.Policy != "" {
-			// The pod may count as the owner only because its NetworkPolicies could not be listed.
-			evidence.QueryError = sw.policyErrors[e.IP]
-		}
-		return
-	}
-
-	// The entry has no owner on this node.
-	if t.needsEndpoints(e) {
+	if evidence.Claim == nil && t.needsEndpoints(e) {
 		evidence.RemoteClaim = sw.remoteClaims[e.IP]
 		evidence.QueryError = sw.remoteErrors[e.IP]
 	}
-	if e.Policy != "" {
-		sw.addPolicyEvidence(evidence)
+	if t.needsLocalIP(e) {
+		evidence.MayLeaveNode = !slices.ContainsFunc(sw.podCIDRs, func(cidr netip.Prefix) bool { return cidr.Contains(e.IP) })
+		evidence.QueryError = cmp.Or(evidence.QueryError, sw.podCIDRsError)
+	}
+	if t.Strategy != nil {
+		amendment := sw.answers[t.Strategy].Amend(sw.node(), *e, release, evidence.Claim != nil)
+		evidence.NonMember, evidence.Veto = amendment.NonMember, amendment.Veto
+		evidence.QueryError = cmp.Or(evidence.QueryError, amendment.QueryError)
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/npm"
+	"github.com/unstale/unstale/dataplane/writer"
 )
 
 // oversizedLabel is a token of a pod spec. It makes the pod's labels too large for the Scrubber to cache.
@@ -37,7 +38,7 @@ func withSets(t *testing.T, test func(*fixture)) {
 
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, dir)
-		f.targets = []Target{{Name: "sets", Table: f.sets, Writer: AzureNPM, Scope: ScopeCluster, Enforce: true}}
+		f.targets = []Target{{Name: "sets", Table: f.sets, Strategy: SetStrategy{Cluster: f.api}, Scope: ScopeCluster, Enforce: true}}
 		f.startAndSync()
 		defer f.shutDown()
 		synctest.Wait()
@@ -696,7 +697,7 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 				// restored.
 				saved := testutil.Must(npm.LoadTombstones(f.Journal, f.BootID))
 				maps.DeleteFunc(saved, func(_ string, t npm.Tombstone) bool { return t.Restored })
-				got := f.Tombstones()["sets"]
+				got := f.restorer.CountRemoved()["sets"]
 				if got != tc.wantTombstones || len(saved) != tc.wantTombstones {
 					t.Errorf("got %d tombstones and %v in the journal, want %d",
 						got, slices.Sorted(maps.Keys(saved)), tc.wantTombstones)
@@ -877,7 +878,13 @@ func TestSetReplacedDuringRemoval(t *testing.T) {
 func TestRepeatedRemovalKeepsTombstones(t *testing.T) {
 	withWebIPRemoved(t, func(f *fixture) {
 		// The second removal finds that the members are already missing.
-		testutil.Must(f.restorer.Remove(t.Context(), f.restorer.Removed()))
+		var removals []writer.Removal
+		for _, saved := range testutil.Must(npm.LoadTombstones(f.Journal, f.BootID)) {
+			removals = append(removals, writer.Removal{Target: saved.Target, Entry: saved.Entry(), Pod: saved.Pod})
+		}
+		if outcomes := testutil.Must(f.restorer.Remove(t.Context(), removals)); len(outcomes) != len(webSets) {
+			t.Fatalf("got outcomes %v, want one for each of the sets %v", outcomes, webSets)
+		}
 
 		// Pod A gets its IP back. The restore shows that the tombstones still exist.
 		f.updatePods(webPod)

@@ -28,7 +28,7 @@ func (s schema) property(name string) schema {
 var enumValues = map[reflect.Type][]string{
 	reflect.TypeFor[config.Confirmation](): {string(config.ConfirmInfrastructure), string(config.ConfirmLabel)},
 	reflect.TypeFor[scrub.Scope]():         {string(scrub.ScopeNode), string(scrub.ScopeCluster)},
-	reflect.TypeFor[scrub.Writer]():        {string(scrub.PerSandbox), string(scrub.AzureNPM)},
+	reflect.TypeFor[config.Writer]():       {string(config.PerSandbox), string(config.AzureNPM)},
 }
 
 // requiredFields lists the fields that Helm requires for each type. The agent performs the full validation.
