@@ -24,7 +24,7 @@ func (c *Kernel) Targets(modes map[string]status.Mode, goos string, cluster npm.
 	for _, set := range c.IPSets {
 		var strategy writer.Strategy
 		if set.Writer == AzureNPM {
-			strategy = scrub.SetStrategy{Cluster: cluster}
+			strategy = npm.SetStrategy{Cluster: cluster}
 		}
 		add(set.Name, ipset.NewTable(set.Selector), set.Scope, strategy)
 	}
@@ -35,8 +35,8 @@ func (c *Kernel) Targets(modes map[string]status.Mode, goos string, cluster npm.
 	if goos == "windows" {
 		if c.HNS.Enabled {
 			acls := &hns.ACLTable{Prefix: c.HNS.ACLPrefix, Client: hns.DefaultClient}
-			add(hns.ACLTargetName, acls, scrub.ScopeNode, scrub.ACLStrategy{Cluster: cluster})
-			add(hns.SetTargetName, &hns.SetTable{Client: hns.DefaultClient}, scrub.ScopeCluster, scrub.SetStrategy{Cluster: cluster})
+			add(hns.ACLTargetName, acls, scrub.ScopeNode, npm.ACLStrategy{Cluster: cluster})
+			add(hns.SetTargetName, &hns.SetTable{Client: hns.DefaultClient}, scrub.ScopeCluster, npm.SetStrategy{Cluster: cluster})
 		}
 		return targets
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/unstale/unstale/dataplane/bpfmap"
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/ipset"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/dataplane/writer"
 	"github.com/unstale/unstale/test/framework"
@@ -86,8 +87,8 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 // TestKernelTargetsOnWindows verifies when HNS becomes a target on Windows, and in which mode.
 func TestKernelTargetsOnWindows(t *testing.T) {
 	// The expected targets in Report mode.
-	acls := kernelTargetSummary{Name: "hns", Scope: scrub.ScopeNode, Strategy: scrub.ACLStrategy{}, ACLPrefix: "azure-acl-"}
-	sets := kernelTargetSummary{Name: "hns-sets", Scope: scrub.ScopeCluster, Strategy: scrub.SetStrategy{}}
+	acls := kernelTargetSummary{Name: "hns", Scope: scrub.ScopeNode, Strategy: npm.ACLStrategy{}, ACLPrefix: "azure-acl-"}
+	sets := kernelTargetSummary{Name: "hns-sets", Scope: scrub.ScopeCluster, Strategy: npm.SetStrategy{}}
 
 	for _, test := range []struct {
 		kernel, enforce string
@@ -99,7 +100,7 @@ func TestKernelTargetsOnWindows(t *testing.T) {
 		{kernel: "{}", enforce: "hns, hns-sets", want: []kernelTargetSummary{acls.enforced(), sets.enforced()}},
 		{
 			kernel: "{hns: {aclPrefix: x-}}",
-			want:   []kernelTargetSummary{{Name: "hns", Scope: scrub.ScopeNode, Strategy: scrub.ACLStrategy{}, ACLPrefix: "x-"}, sets},
+			want:   []kernelTargetSummary{{Name: "hns", Scope: scrub.ScopeNode, Strategy: npm.ACLStrategy{}, ACLPrefix: "x-"}, sets},
 		},
 		{kernel: "{hns: {enabled: false}}", want: nil},
 	} {
@@ -123,7 +124,7 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
     scope: Node
 `)
 	targets := cfg.Kernel.Targets(cfg.Modes(), "linux", nil)
-	framework.Equal[writer.Strategy](t, targets[0].Strategy, scrub.SetStrategy{})
+	framework.Equal[writer.Strategy](t, targets[0].Strategy, npm.SetStrategy{})
 	sets := targets[0].Table.(*ipset.Table)
 	framework.Equal(t, sets.NamePattern, "^x")
 	framework.Equal(t, sets.Types, []string{"hash:ip", "hash:net"})

@@ -299,7 +299,7 @@ func newReplay(t *testing.T, journalDir string, useRuntime bool) *replay {
 	scrubber, err := scrub.New(scrub.Options{
 		Targets: []scrub.Target{
 			{Name: "table", Table: r.tables[0], Scope: scrub.ScopeNode, Enforce: true},
-			{Name: "npm", Table: r.tables[1], Strategy: scrub.SetStrategy{}, Scope: scrub.ScopeNode, Enforce: true},
+			{Name: "npm", Table: r.tables[1], Strategy: npm.SetStrategy{}, Scope: scrub.ScopeNode, Enforce: true},
 		},
 		GracePeriod: 10 * time.Second,
 		Runtime:     runtime,

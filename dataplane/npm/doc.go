@@ -2,7 +2,7 @@
 //
 // NPM is the writer of its sets: the component that fills them. It assumes that a member stays in place, and does not add a
 // removed one again for the next pod with the same IP. A [Restorer] therefore saves a [Tombstone] before each removal, and
-// restores the member when a pod that belongs in the set acquires the IP. [MembershipCache] tells which pods belong in a set.
+// restores the member when a pod that belongs in the set acquires the IP. [membershipCache] tells which pods belong in a set.
 //
 // Nothing can restore a member while the agent is stopped, so [Restorer.RestoreUnheld] first puts back the members that NPM may
 // still count on. A restored member that no pod needs is revoked, which means that it is removed again; see [Revocations].

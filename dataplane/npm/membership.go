@@ -17,24 +17,24 @@ type setMember struct {
 	port string // such as "tcp:80"; empty in sets of plain IPs
 }
 
-// MembershipCache memoizes the sets of each pod. The zero value is ready to use. It is not safe for concurrent use.
-type MembershipCache struct {
+// membershipCache memoizes the sets of each pod. The zero value is ready to use. It is not safe for concurrent use.
+type membershipCache struct {
 	Sets    map[string]bool // if not nil, the only sets that will be queried; bounds memory for pods with many labels
 	members map[*podip.Identity]map[setMember]bool
 }
 
 // newMembershipCache returns a cache that is limited to the sets of the given tombstones.
-func newMembershipCache(tombstones []Tombstone) *MembershipCache {
-	c := &MembershipCache{Sets: map[string]bool{}}
+func newMembershipCache(tombstones []Tombstone) *membershipCache {
+	c := &membershipCache{Sets: map[string]bool{}}
 	for _, t := range tombstones {
 		c.Sets[t.Set] = true
 	}
 	return c
 }
 
-// Belongs reports whether Azure NPM adds a pod with this identity to the set of e. For a set of IPs and ports, the port must
+// belongs reports whether Azure NPM adds a pod with this identity to the set of e. For a set of IPs and ports, the port must
 // match too.
-func (c *MembershipCache) Belongs(identity *podip.Identity, e *dataplane.Entry) bool {
+func (c *membershipCache) belongs(identity *podip.Identity, e *dataplane.Entry) bool {
 	if identity == nil {
 		return false
 	}

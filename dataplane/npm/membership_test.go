@@ -32,8 +32,8 @@ func TestAzureNPMMembership(t *testing.T) {
 	} {
 		for _, hash := range []string{tc.shaName, tc.fnvName} {
 			e := dataplane.Entry{Table: "azure-npm-" + hash, Text: "10.0.0.1" + tc.port}
-			var cache MembershipCache
-			got := cache.Belongs(pod, &e)
+			var cache membershipCache
+			got := cache.belongs(pod, &e)
 			if got != tc.wantMember {
 				t.Errorf("%s: belongs in %s = %v, want %v", tc.name, e.Table, got, tc.wantMember)
 			}

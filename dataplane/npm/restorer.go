@@ -74,7 +74,7 @@ func (r *Restorer) PodsChanged() { sleep.Wake(r.restoreNeeded) }
 
 // Remove saves a tombstone for each member, and then removes it.
 func (r *Restorer) Remove(ctx context.Context, removals []writer.Removal) ([]dataplane.Outcome, error) {
-	var cache MembershipCache
+	var cache membershipCache
 	tombstones := make([]Tombstone, len(removals))
 	for i := range removals {
 		tombstones[i] = newTombstone(&removals[i], &cache)
@@ -164,36 +164,6 @@ func (r *Restorer) runOnSignal(ctx context.Context, signals <-chan struct{}, rec
 			retry = time.After(r.hooks.RetryInterval)
 		}
 	}
-}
-
-// holders maps each IP to the pods that use it.
-type holders map[netip.Addr][]*podip.Pod
-
-// holdersByIP returns the holders according to the pods' status, except for pods that lost their sandbox. Annotations are
-// ignored because any pod can forge them.
-func holdersByIP(pods []podip.Pod) holders {
-	byIP := holders{}
-	for i := range pods {
-		pod := &pods[i]
-		for _, ip := range pod.IPs {
-			// HasIP is false for host-network and finished pods, even though their status lists the IP.
-			if pod.HasIP(ip) && !pod.HasLostSandbox() {
-				byIP[ip] = append(byIP[ip], pod)
-			}
-		}
-	}
-	return byIP
-}
-
-// findMember returns a holder of the tombstone's IP that belongs in its set, or nil.
-func (h holders) findMember(t *Tombstone, cache *MembershipCache) *podip.Pod {
-	entry := t.Entry()
-	for _, pod := range h[t.IP] {
-		if cache.Belongs(pod.Identity, &entry) {
-			return pod
-		}
-	}
-	return nil
 }
 
 // restoreFromCache restores the set members that the cached pods need, even for targets in Report mode. It returns

@@ -29,7 +29,7 @@ type Tombstone struct {
 	Value      []byte     `json:"value,omitempty"`
 }
 
-func newTombstone(removal *writer.Removal, cache *MembershipCache) Tombstone {
+func newTombstone(removal *writer.Removal, cache *membershipCache) Tombstone {
 	e := &removal.Entry
 	t := Tombstone{
 		Target: removal.Target, Pod: removal.Pod,
@@ -38,7 +38,7 @@ func newTombstone(removal *writer.Removal, cache *MembershipCache) Tombstone {
 	// Several pods may have released the IP. NPM attributes the member to the last one that belonged in the set.
 	var last time.Time
 	for _, r := range removal.Releases {
-		if !r.HeldUntil.Before(last) && cache.Belongs(r.Identity, e) {
+		if !r.HeldUntil.Before(last) && cache.belongs(r.Identity, e) {
 			t.Pod, last = r.Pod, r.HeldUntil
 		}
 	}

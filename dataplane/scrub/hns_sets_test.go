@@ -89,7 +89,7 @@ func withHNSSets(t *testing.T, test func(*fixture, *fakeHNS)) {
 	withFixture(t, func(f *fixture) {
 		service := &fakeHNS{network: "azure", policies: webPolicies(webSets...)}
 		table := &hns.SetTable{Client: hns.NewClient(service)}
-		f.targets = []Target{{Name: hns.SetTargetName, Table: table, Strategy: SetStrategy{Cluster: f.api}, Scope: ScopeCluster, Enforce: true}}
+		f.targets = []Target{{Name: hns.SetTargetName, Table: table, Strategy: npm.SetStrategy{Cluster: f.api}, Scope: ScopeCluster, Enforce: true}}
 		f.hnsSets = &hns.SetTable{Client: hns.NewClient(service)}
 		f.reload()
 		f.updatePods(webPod)

@@ -12,6 +12,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
@@ -198,7 +199,7 @@ func withHNS(t *testing.T, endpoints []hns.Endpoint, test func(*fixture, *fakeHN
 	withFixture(t, func(f *fixture) {
 		service := &fakeHNS{endpoints: endpoints}
 		f.targets = []Target{newNodeTarget(hns.ACLTargetName, newACLTable(service))}
-		f.targets[0].Strategy = ACLStrategy{Cluster: f.api}
+		f.targets[0].Strategy = npm.ACLStrategy{Cluster: f.api}
 		f.reload()
 		f.wait(time.Second)
 		service.drainCalls() // discard the calls of the initial sweep
@@ -663,7 +664,7 @@ func TestHNSPlan(t *testing.T) {
 	journal := newCheckpoint("A run 10.0.0.1")
 	pods := newSnapshot([]string{"A run", "B run 10.0.0.1", "C run 10.0.0.2"}, nil)
 	api := &fakeCluster{localPods: map[string]podip.Pod{"B": pods.Node[1]}, policies: map[string][]string{"B": {"both"}}}
-	targets := []Target{{Name: hns.ACLTargetName, Table: newACLTable(service), Scope: ScopeNode, Strategy: ACLStrategy{Cluster: api}}}
+	targets := []Target{{Name: hns.ACLTargetName, Table: newACLTable(service), Scope: ScopeNode, Strategy: npm.ACLStrategy{Cluster: api}}}
 
 	reports := Plan(t.Context(), targets, journal, pods, emptyHost, time.Second, testutil.Epoch)
 	var got []string

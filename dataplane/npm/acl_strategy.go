@@ -1,4 +1,4 @@
-package scrub
+package npm
 
 import (
 	"cmp"
@@ -9,14 +9,13 @@ import (
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/writer"
 )
 
 // ACLStrategy is the writer.Strategy for the ACLs that NPM adds to HNS endpoints. An ACL is meant for the pods that its
 // NetworkPolicy selects.
-type ACLStrategy struct{ Cluster npm.Cluster }
+type ACLStrategy struct{ Cluster Cluster }
 
 // NeedsRestorer returns false, because every sandbox gets a new endpoint.
 func (ACLStrategy) NeedsRestorer() bool { return false }

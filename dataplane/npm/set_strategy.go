@@ -1,4 +1,4 @@
-package scrub
+package npm
 
 import (
 	"context"
@@ -7,13 +7,12 @@ import (
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/dataplane/npm"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/writer"
 )
 
 // SetStrategy is the writer.Strategy for NPM's sets. A member is meant for the pods that belong in its set.
-type SetStrategy struct{ Cluster npm.Cluster }
+type SetStrategy struct{ Cluster Cluster }
 
 // NeedsRestorer returns true. NPM compares against its own cache, and so never adds a member again on Linux, and on Windows only
 // when the set next changes.
@@ -23,7 +22,7 @@ func (SetStrategy) NeedsRestorer() bool { return true }
 func (SetStrategy) MayOwn(podip.PodRef, dataplane.Entry) bool { return true }
 
 type setAnswers struct {
-	memberships npm.MembershipCache
+	memberships membershipCache
 	// outside is true if a pod's cached identity is truncated, and GetPod showed that the pod does not belong in the entry's set.
 	outside map[podEntry]bool
 	errors  map[netip.Addr]string // of GetPod
@@ -50,12 +49,12 @@ func (s SetStrategy) Query(ctx context.Context, node writer.Node, entriesByIP ma
 			}
 
 			// The pod belongs in very many sets, so cache only the entries' sets.
-			cache := npm.MembershipCache{Sets: map[string]bool{}}
+			cache := membershipCache{Sets: map[string]bool{}}
 			for _, e := range entries {
 				cache.Sets[e.Table] = true
 			}
 			for _, e := range entries {
-				answers.outside[podEntry{uid: pod.UID, table: e.Table, text: e.Text}] = !cache.Belongs(pod.Identity, &e)
+				answers.outside[podEntry{uid: pod.UID, table: e.Table, text: e.Text}] = !cache.belongs(pod.Identity, &e)
 			}
 		}
 	}
@@ -71,7 +70,7 @@ func (a *setAnswers) Amend(node writer.Node, e dataplane.Entry, release *podip.R
 
 	// At least one pod that released the IP must belong in the set, now or before an earlier removal. Otherwise, nothing
 	// explains why the member exists.
-	belongedInSet := func(r *podip.Release) bool { return a.memberships.Belongs(r.Identity, &e) }
+	belongedInSet := func(r *podip.Release) bool { return a.memberships.belongs(r.Identity, &e) }
 	if node.Revocations.Of(&e) == nil && !slices.ContainsFunc(node.Releases[e.IP], belongedInSet) {
 		amendment.Veto = new(verdict.Keep.Because(verdict.ReleaseNotObserved,
 			release.Describe()+", but the set cannot be attributed to its namespace, labels or ports"))
@@ -81,7 +80,7 @@ func (a *setAnswers) Amend(node writer.Node, e dataplane.Entry, release *podip.R
 		if !pod.Identity.IsComplete() {
 			return !a.outside[podEntry{uid: pod.UID, table: e.Table, text: e.Text}]
 		}
-		return a.memberships.Belongs(pod.Identity, &e)
+		return a.memberships.belongs(pod.Identity, &e)
 	}
 	if holders := findHolders(&node, &e); len(holders) > 0 && !slices.ContainsFunc(holders, mayBelong) {
 		amendment.NonMember = holders[0].PodRef.String()

@@ -38,7 +38,7 @@ func withSets(t *testing.T, test func(*fixture)) {
 
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, dir)
-		f.targets = []Target{{Name: "sets", Table: f.sets, Strategy: SetStrategy{Cluster: f.api}, Scope: ScopeCluster, Enforce: true}}
+		f.targets = []Target{{Name: "sets", Table: f.sets, Strategy: npm.SetStrategy{Cluster: f.api}, Scope: ScopeCluster, Enforce: true}}
 		f.startAndSync()
 		defer f.shutDown()
 		synctest.Wait()
