@@ -153,6 +153,15 @@ linters:
             - github.com/unstale/unstale/status/kube
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        # The scrubber reaches the code for a network plugin only through package writer.
+        dataplane-scrub:
+          list-mode: lax
+          files:
+            - "${config-path}/dataplane/scrub/**"
+            - "!$test"
+          deny:
+            - {pkg: github.com/unstale/unstale/dataplane/hns, desc: use package writer}
+            - {pkg: github.com/unstale/unstale/dataplane/npm, desc: use package writer}
         agent-local:
           list-mode: lax
           files:

@@ -8,7 +8,8 @@
 //   - podip tracks the IPs that the node's pods hold and release.
 //   - cri lists the pod sandboxes in the container runtime.
 //   - scrub decides which entries are stale, and removes them.
-//   - npm restores the members of Azure NPM's sets if they are needed again.
+//   - journal saves what scrubbing needs after an agent restart.
+//   - writer defines how scrub adapts to the component that fills a table, and npm implements that for Azure NPM.
 //   - hostlocal removes the leaked IP reservations of the host-local IPAM plugin.
 //   - backend removes the connections to dead Service backends, on any node.
 //

@@ -40,7 +40,7 @@ var putBackMutants = []mutant{
 	{"put back: no entry of a peer", scrub, "TestPutBackForStartingPod",
 		putBackFile, " || f.Peer", ""},
 	{"put back: no member with a tombstone", scrub, "TestPutBackLeavesTombstonesAlone",
-		putBackFile, " || t.needsTombstones()", ""},
+		putBackFile, " || t.needsRestorer()", ""},
 	{"put back: the newest value", scrub, "TestPutBackValue",
 		putBackFile, "removed[entryID{f.Table, string(f.Key)}] = true", ""},
 	{"put back: memory is bounded", scrub, "TestPutBackLimit",
