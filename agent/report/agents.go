@@ -142,7 +142,7 @@ func (r *Reporter) filterRunning(ctx context.Context, members []*gossip.Member) 
 	return running
 }
 
-// markMissingAgents is for a reporter that is not the owner. Its heartbeat vouches for the agents that are not marked as
+// markMissingAgents is for a stand-in. Its heartbeat vouches for the agents that are not marked as
 // missing, but it knows too little to add or remove any.
 func (r *Reporter) markMissingAgents(s *v1alpha1.SweepReportStatus) {
 	for name, agent := range s.Nodes {

@@ -50,17 +50,15 @@ func describeTarget(name string, state v1alpha1.State) string {
 }
 
 // overallState decides the health of the agents, which everything else only displays. The state is OK only if every
-// configured job was recently seen to work, and the message explains any other state. isReporter is true if this agent
-// sends the report's heartbeat. previous and previousMessage are from before this update.
-func overallState(
-	report *v1alpha1.SweepReport, in *syncInput, isReporter bool, previous v1alpha1.State, previousMessage string,
-) (v1alpha1.State, string) {
+// configured job was recently seen to work, and the message explains any other state. previous and previousMessage are from before
+// this update.
+func overallState(report *v1alpha1.SweepReport, in *syncInput, previous v1alpha1.State, previousMessage string) (v1alpha1.State, string) {
 	s := &report.Status
 
 	// Each agent has its own view of gossip, so only the reporter's counts. An ineligible agent is the reporter only if
 	// no other agent sends heartbeats.
 	switch {
-	case !isReporter:
+	case !in.role.sendsHeartbeat():
 		if previous == v1alpha1.AgentsUnreachable || previous == v1alpha1.NoEligibleAgents {
 			return previous, previousMessage
 		}

@@ -94,11 +94,19 @@ func TestReady(t *testing.T) {
 				s.Nodes[strconv.Itoa(len(s.Nodes))] = v1alpha1.AgentStatus{Applied: true}
 			}
 			in := &syncInput{now: kube.Time{Local: testTime}, state: &tc.election, missingTables: sets.New("table")}
+			switch {
+			case tc.notReporter:
+				in.role = elected
+			case tc.election.Ineligible != "":
+				in.role = standIn
+			default:
+				in.role = owner
+			}
 			if tc.enforced != nil {
 				in.Enforced = map[string][]string{"name": tc.enforced}
 			}
 
-			state, message := overallState(report, in, !tc.notReporter, tc.previous, "")
+			state, message := overallState(report, in, tc.previous, "")
 			setReady(s, state, message, testTime)
 			framework.Equal(t, string(s.Conditions[0].Status)+" "+s.Conditions[0].Reason, tc.want)
 		})

@@ -186,11 +186,12 @@ func (r *Reporter) Health() v1alpha1.State {
 	if err != nil {
 		return status.StateOf(err)
 	}
-	in := r.newInput(r.opts.Elector.State(), r.opts.Settings())
-	if in.Name == "" || s.Reporter != r.opts.Node || !r.isReporter(s, in) {
+	now := r.opts.Client.Now()
+	isReporter := s.Reporter == r.opts.Node && decideRole(r.opts.Node, r.opts.Elector.State(), s, now).sendsHeartbeat()
+	if r.opts.Settings().Name == "" || !isReporter {
 		return ""
 	}
-	state, _ := s.State(in.heartbeatNow(s))
+	state, _ := s.State(now.Nearest(s.LastHeartbeatTime.Time))
 	return state
 }
 

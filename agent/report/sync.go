@@ -21,8 +21,7 @@ type syncInput struct {
 	// timestamp is the current time for the report, and for comparisons with the times in it.
 	timestamp time.Time
 	state     *election.State
-	isOwner   bool                            // this agent is the elected owner of the report
-	isIdle    bool                            // this agent has nothing to write, except perhaps deleted Nodes and removals
+	role      role
 	rows      map[string]v1alpha1.OwnerStatus // this agent's rows, by target
 	previous  *v1alpha1.SweepReport           // the result of the last update; nil before the first one
 	running   sets.Set[string]                // members that have confirmed that their key may be added
@@ -47,7 +46,6 @@ func (in *syncInput) age(t metav1.Time) time.Duration { return in.timestamp.Sub(
 
 func (r *Reporter) newInput(state *election.State, settings Settings) *syncInput {
 	in := &syncInput{Settings: settings, now: r.opts.Client.Now(), timestamp: r.opts.Client.Timestamp(), state: state, missingTables: sets.New[string]()}
-	in.isOwner = state.IsActive && state.ReportOwner() == r.opts.Node
 	for _, table := range slices.Concat(in.LinuxTables, in.WindowsTables) {
 		if result := r.opts.Result(table); result != nil && result.State == v1alpha1.NotInstalled {
 			in.missingTables.Insert(table)
@@ -58,8 +56,6 @@ func (r *Reporter) newInput(state *election.State, settings Settings) *syncInput
 
 // sync updates the report if the status needs a change, or if the last update is no longer recent. The result updated
 // is true after a successful update, even if the report turned out to need no patch.
-//
-// An agent without a role in the election updates the report only to add removals or deleted Nodes.
 func (r *Reporter) sync(ctx context.Context, state *election.State, settings Settings) (updated bool, err error) {
 	in := r.newInput(state, settings)
 	r.mu.Lock()
@@ -70,7 +66,8 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	}
 	hasRemovals := len(r.removed) > 0
 	previousAge := in.now.Local.Sub(r.updatedAt)
-	if !in.isOwner {
+	in.role = decideRole(r.opts.Node, state, statusOf(in.previous), in.now)
+	if in.role != owner {
 		r.absentSince, r.unserved = nil, unservedNodes{} // the timers start over if this agent becomes the owner again
 	}
 	r.mu.Unlock()
@@ -84,16 +81,13 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	if state.WatchesNodes {
 		in.tracker = r.opts.Tracker()
 	}
-	isElected := state.IsActive || state.IsPruner
-	mayReport := r.isReporter(statusOf(in.previous), in) || state.IsFallbackReporter
-	in.isIdle = !isElected && !mayReport
-	if in.isIdle && !state.WatchesNodes && !hasRemovals {
+	if in.role == observer && !state.WatchesNodes && !hasRemovals {
 		return false, nil
 	}
 
 	// Agents do not watch the report, so they must read it periodically to repair changes by other clients.
 	maxAge := v1alpha1.HeartbeatInterval
-	if in.isOwner {
+	if in.role == owner {
 		maxAge = min(maxAge, in.SweepInterval)
 		in.running = r.confirmNewAgents(ctx, in)
 		in.absent = r.findAbsentAgents(ctx, in)
@@ -107,10 +101,14 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 		}
 	}
 
+	wasOwner := in.role == owner
 	err = r.updateReportWithRemovals(ctx, in.Name, func(report *v1alpha1.SweepReport) {
 		// An agent gives up its roles before its key is cleared. With an earlier state, it could overwrite NoAgents.
 		in.state = r.opts.Elector.State()
-		in.isOwner = in.isOwner && in.state.IsActive
+		in.role = decideRole(r.opts.Node, in.state, &report.Status, in.now)
+		if in.role == owner && !wasOwner {
+			in.role = elected // it has yet to ask which agents are running
+		}
 		if in.tracker != nil {
 			in.tracker.Merge(&report.Status) // never the earlier copy, which can predate the tracker
 		}
@@ -119,7 +117,7 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	return err == nil, err
 }
 
-// applyStatus sets the parts of the status that this agent's roles make it responsible for.
+// applyStatus sets the parts of the status that this agent's role makes it responsible for.
 func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	s := &report.Status
 	if in.tracker != nil {
@@ -127,7 +125,7 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	} else if !liveness.HasUsableCount(s, in.now) {
 		s.NodeHistory = v1alpha1.NodeHistory{Drops: s.NodeHistory.Drops} // a new heartbeat must not make an old count look recent
 	}
-	if in.isIdle {
+	if in.role == observer {
 		return // a standby may have a newer configuration, whose targets nobody sweeps yet
 	}
 
@@ -137,14 +135,14 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	}
 	setRows(s, r.opts.Node, in)
 
-	isReporter := r.isReporter(s, in)
-	if in.isOwner {
+	switch in.role {
+	case owner:
 		r.setAgents(s, in)
 		setAbsentAgents(s, in)
-	} else if isReporter {
+	case standIn:
 		r.markMissingAgents(s)
 	}
-	if isReporter {
+	if in.role.sendsHeartbeat() {
 		// A minority does not know whom the other agents have elected, so it first gives them time to take over.
 		if !in.state.Minority || in.now.Local.Sub(r.lastInMajority) > takeOverTimeout {
 			dropFormerOwners(s, in)
@@ -158,18 +156,8 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 
 	sumTargets(s, in, previous != v1alpha1.NoAgents)
 	sumTotals(s)
-	if isReporter || in.state.IsActive || in.state.IsPruner {
-		state, message := overallState(report, in, isReporter, previous, previousMessage)
+	if in.role >= elected {
+		state, message := overallState(report, in, previous, previousMessage)
 		setReady(s, state, message, in.timestamp)
 	}
-}
-
-// isReporter reports whether this agent sends the report's heartbeat. The owner of the report always does. While there is
-// none, an ineligible agent explains why: the last reporter if it is now in a minority, or else the fallback reporter.
-func (r *Reporter) isReporter(s *v1alpha1.SweepReportStatus, in *syncInput) bool {
-	if in.isOwner || in.state.Minority && s.Reporter == r.opts.Node {
-		return true
-	}
-	hasOtherReporter := s.Reporter != r.opts.Node && in.heartbeatNow(s).Sub(s.LastHeartbeatTime.Time).Abs() <= takeOverTimeout
-	return in.state.IsFallbackReporter && !hasOtherReporter
 }
