@@ -46,7 +46,7 @@ type Options struct {
 // and Releases are safe for concurrent use and do not block on I/O.
 type Scrubber struct {
 	Options
-	// These channels have capacity 1 and are written with notify. Each wakes one goroutine of Run.
+	// These channels have capacity 1 and are written with sleep.Wake. Each wakes one goroutine of Run.
 	scheduleChanged chan struct{} // the sweep loop
 	saveNeeded      chan struct{} // runJournalWriter
 
