@@ -27,18 +27,21 @@ func (live *liveState) findLocalClaim(strategy writer.Strategy, e *dataplane.Ent
 	var statusClaim, annotationClaim *Claim
 	for i := range live.pods {
 		pod := &live.pods[i]
-		if hasSandboxLossRelease(releases, pod) || !live.mayOwn(strategy, pod.PodRef, e) {
+		hasIP := e.AnyIP(pod.HasIP)
+		isAnnotated := e.AnyIP(func(ip netip.Addr) bool { return pod.HasAnnotatedIP(ip, live.at) })
+		// The watch has not yet delivered the status that cancels the release.
+		isBack := pod.SandboxReady && len(pod.IPs) == 0 && !pod.IsTerminal() && releasedBy(releases, pod.PodRef)
+		mayUseIP := hasIP || isAnnotated || isBack
+		if !mayUseIP || hasSandboxLossRelease(releases, pod) || !live.mayOwn(strategy, pod.PodRef, e) {
 			continue
 		}
-		if e.AnyIP(pod.HasIP) {
-			statusClaim = olderClaim(statusClaim, &Claim{Reason: verdict.IPInUse, Owner: "pod " + pod.String(), Started: pod.Started})
-		}
-		readyWithoutIPs := pod.SandboxReady && len(pod.IPs) == 0 && !pod.IsTerminal()
-		if readyWithoutIPs && releasedBy(releases, pod.PodRef) {
-			// The watch has not yet delivered the status that cancels the release.
+
+		switch {
+		case isBack:
 			return &Claim{Reason: verdict.SandboxExists, Owner: "the ready sandbox of pod " + pod.String()}
-		}
-		if annotationClaim == nil && live.isAnnotated(pod, e) {
+		case hasIP:
+			statusClaim = olderClaim(statusClaim, &Claim{Reason: verdict.IPInUse, Owner: "pod " + pod.String(), Started: pod.Started})
+		case annotationClaim == nil:
 			annotationClaim = &Claim{Reason: verdict.IPInAnnotation, Owner: "according to an annotation, pod " + pod.String()}
 		}
 	}
@@ -75,10 +78,6 @@ func (live *liveState) mayOwn(strategy writer.Strategy, pod podip.PodRef, e *dat
 	answers, queried := live.answers[strategy]
 	excluded := queried && answers.Excludes(pod, *e)
 	return strategy.MayOwn(pod, *e) && !excluded
-}
-
-func (live *liveState) isAnnotated(p *podip.Pod, e *dataplane.Entry) bool {
-	return e.AnyIP(func(ip netip.Addr) bool { return p.HasAnnotatedIP(ip, live.at) })
 }
 
 // verifyRuntime checks that the kubelet uses the configured container runtime, because the wrong one would make every IP

@@ -129,6 +129,7 @@ func (sw *sweep) decideEntry(target *Target, e dataplane.Entry) (verdict.Decisio
 				// Another release already rules out a removal, so the queries that Decide needs may have been skipped.
 				continue
 			}
+			sw.addLiveEvidence(&evidence, target)
 			decision = Decide(evidence)
 		}
 		if decidingRelease == nil || verdictPriority[decision.Verdict] > verdictPriority[safestDecision.Verdict] {
@@ -172,6 +173,7 @@ func (sw *sweep) needsQuery(target *Target, e dataplane.Entry) bool {
 	return len(releases) > 0
 }
 
+// buildEvidence returns the part of the evidence that Precheck needs.
 func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) Evidence {
 	evidence := Evidence{
 		Entry:          e,
@@ -181,22 +183,22 @@ func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) E
 		PeersRemovedAt: sw.peersRemovedAt[e.IP],
 		Release:        r,
 		HasRuntime:     sw.runtime != nil,
-		Queried:        sw.queried,
-		QueryError:     sw.queryError,
 	}
 	for _, release := range sw.releases[e.IP] {
 		if release.HeldUntil.After(evidence.HeldUntil) {
 			evidence.HeldUntil = release.HeldUntil
 		}
 	}
-	if sw.queried && sw.queryError == "" {
-		sw.addLiveEvidence(&evidence, t)
-	}
 	return evidence
 }
 
 // addLiveEvidence sets QueryError if the live queries are not sufficient to decide on this entry.
 func (sw *sweep) addLiveEvidence(evidence *Evidence, t *Target) {
+	evidence.Queried, evidence.QueryError = sw.queried, sw.queryError
+	if !sw.queried || sw.queryError != "" {
+		return
+	}
+
 	e, release := &evidence.Entry, evidence.Release
 	evidence.Claim = sw.findLocalClaim(t.Strategy, e, sw.releases[e.IP])
 	evidence.PodTerminating = sw.isTerminating(release.Pod)

@@ -230,7 +230,7 @@ var dataplaneMutants = []mutant{
 	{"a ready sandbox without IPs is no release", podip, "TestTrackerReadySandbox",
 		"dataplane/podip/pod.go", "p.SandboxReady || ", ""},
 	{"a ready sandbox in the live list keeps its IPs", scrub, "TestScrubKeepsClaimedEntries",
-		"dataplane/scrub/claim.go", "if readyWithoutIPs && ", "if false && readyWithoutIPs && "},
+		"dataplane/scrub/claim.go", "isBack := ", "isBack := false && "},
 	{"a lost sandbox needs a runtime", scrub, "TestScrubSandboxLost",
 		"dataplane/scrub/decide.go", "e.needsRuntime() && !e.HasRuntime", "false"},
 	{"a lost sandbox needs the runtime's confirmation", scrub, "TestDecide",
