@@ -32,9 +32,9 @@ nodes.yaml decides how a Node may be patched, and ../validation.yaml refuses to 
 {{- $group := $target.resource.group | default "" }}
 {{- if not (and $settings.recovery (eq $group "") (eq $target.patchedResource "nodes")) }}
 {{- $inStatus := hasSuffix "/status" $target.patchedResource }}
-{{- $id := printf "%s%s.%s" $target.resource.resource (ternary "" "-metadata" $inStatus) $group | trimSuffix "." }}
-{{- $policy := index $policies $id | default (dict "group" $group "resource" $target.patchedResource "fields" dict) }}
-{{- $_ := set $policies $id $policy }}
+{{- $name := printf "entries-%s%s.%s" $target.resource.resource (ternary "" "-metadata" $inStatus) $group | trimSuffix "." }}
+{{- $policy := index $policies $name | default (dict "group" $group "resource" $target.patchedResource "fields" dict) }}
+{{- $_ := set $policies $name $policy }}
 {{- if not $target.reportOnly }}
 {{- range $path := $target.paths }}
 {{- $field := index $policy.fields $path.path | default (dict "nodeFields" list "selectors" list) }}
@@ -49,8 +49,7 @@ nodes.yaml decides how a Node may be patched, and ../validation.yaml refuses to 
 {{- end }}
 {{- end }}
 
-{{- range $id, $policy := $policies }}
-{{- $name := printf "%s-entries-%s" (include "unstale.fullname" $) $id }}
+{{- range $name, $policy := $policies }}
 {{- $paths := keys $policy.fields | sortAlpha }}
 {{- /*
 $mayChange maps each parent on the way to a path, as a JSON list, to those of its fields that may change. For status.nodes, status
@@ -66,23 +65,7 @@ generation of some resources, such as that of a Deployment whose annotations cha
 {{- end }}
 {{- end }}
 {{- $parents := keys $mayChange | sortAlpha }}
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ quote $name }}
-  labels: {{- include "unstale.labels" $ | nindent 4 }}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
-    - {apiGroups: [{{ quote $policy.group }}], apiVersions: ["*"], operations: [UPDATE], resources: [{{ quote $policy.resource }}]}
-  matchConditions:
-  - name: agents
-    expression: request.userInfo.username in {{ include "unstale.agentUsers" $ }}
-  variables:
-  - name: callerNode
-    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+{{ include "unstale.policyHead" (dict "root" $ "name" $name "operation" "UPDATE" "group" (quote $policy.group) "resource" (quote $policy.resource)) }}
   # The entries at each path, after and before the request.
   {{- range $i, $path := $paths }}
   {{- $elements := include "unstale.splitPath" $path | fromJsonArray }}
@@ -150,7 +133,5 @@ spec:
     message: {{ printf "other fields in %s must not change" (fromJsonArray $parent | join "." | default "the object") | quote }}
     reason: Forbidden
   {{- end }}
----
-{{ include "unstale.policyBinding" (dict "root" $ "name" $name) }}
 {{- end }}
 {{- end }}

@@ -21,25 +21,10 @@ If the preset kubernetes is enforced, any agent's token can also delete the Leas
 */}}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- if and .Values.admissionPolicies.enabled $settings.recovery }}
-{{- $name := include "unstale.fullname" . }}
 {{- $taint := $settings.config.nodeRecovery.taint | default dict }}
 {{- $optInLabel := $settings.config.nodeRecovery.label | default "unstale.dev/removable" }}
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ print $name "-node-taint" | quote }}
-  labels: {{- include "unstale.labels" . | nindent 4 }}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
-    - {apiGroups: [""], apiVersions: ["*"], operations: [UPDATE], resources: [nodes]}
-  matchConditions:
-  - name: agents
-    expression: request.userInfo.username in {{ include "unstale.agentUsers" . }}
-  variables:
-  - name: callerNode
-    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+
+{{ include "unstale.policyHead" (dict "root" . "name" "node-taint" "operation" "UPDATE" "group" (quote "") "resource" "nodes") }}
   - name: labels
     expression: oldObject.metadata.?labels.orValue({})
   - name: readyUnknown
@@ -109,25 +94,8 @@ spec:
     message: cannot add the taint, because config.nodeRecovery.taint is disabled
     reason: Forbidden
   {{- end }}
----
-{{ include "unstale.policyBinding" (dict "root" . "name" (print $name "-node-taint")) }}
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ print $name "-node-delete" | quote }}
-  labels: {{- include "unstale.labels" . | nindent 4 }}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
-    - {apiGroups: [""], apiVersions: ["*"], operations: [DELETE], resources: [nodes]}
-  matchConditions:
-  - name: agents
-    expression: request.userInfo.username in {{ include "unstale.agentUsers" . }}
-  variables:
-  - name: callerNode
-    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+
+{{ include "unstale.policyHead" (dict "root" . "name" "node-delete" "operation" "DELETE" "group" (quote "") "resource" "nodes") }}
   - name: labels
     expression: oldObject.metadata.?labels.orValue({})
   - name: readyUnknown
@@ -159,6 +127,4 @@ spec:
       request.?options.?preconditions.?resourceVersion.orValue("") == oldObject.metadata.resourceVersion
     message: a Node deletion requires UID and resourceVersion preconditions
     reason: Forbidden
----
-{{ include "unstale.policyBinding" (dict "root" . "name" (print $name "-node-delete")) }}
 {{- end }}

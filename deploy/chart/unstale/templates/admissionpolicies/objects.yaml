@@ -16,7 +16,7 @@ resource count, whether or not they are enforced, except for those with reportOn
 {{- $policies := dict }}
 {{- range $target := $settings.objects }}
 {{- $group := $target.resource.group | default "" }}
-{{- $name := printf "%s-objects-%s.%s" (include "unstale.fullname" $) $target.resource.resource $group | trimSuffix "." }}
+{{- $name := printf "objects-%s.%s" $target.resource.resource $group | trimSuffix "." }}
 {{- $policy := index $policies $name | default (dict "group" $group "resource" $target.resource.resource "selectors" list) }}
 {{- if not $target.reportOnly }}
 {{- $_ := set $policy "selectors" (append $policy.selectors (include "unstale.cel.selectsObject" $target) | uniq) }}
@@ -25,23 +25,7 @@ resource count, whether or not they are enforced, except for those with reportOn
 {{- end }}
 
 {{- range $name, $policy := $policies }}
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ quote $name }}
-  labels: {{- include "unstale.labels" $ | nindent 4 }}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
-    - {apiGroups: [{{ quote $policy.group }}], apiVersions: ["*"], operations: [DELETE], resources: [{{ quote $policy.resource }}]}
-  matchConditions:
-  - name: agents
-    expression: request.userInfo.username in {{ include "unstale.agentUsers" $ }}
-  variables:
-  - name: callerNode
-    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+{{ include "unstale.policyHead" (dict "root" $ "name" $name "operation" "DELETE" "group" (quote $policy.group) "resource" (quote $policy.resource)) }}
   validations:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
@@ -59,7 +43,5 @@ spec:
       {{- join " ||\n" $policy.selectors | default "false" | nindent 6 }}
     message: the object does not match the namespace and label selector of any target
     reason: Forbidden
----
-{{ include "unstale.policyBinding" (dict "root" $ "name" $name) }}
 {{- end }}
 {{- end }}

@@ -15,23 +15,8 @@ With them, the token can still do the following:
 */}}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- if and .Values.admissionPolicies.enabled $settings.report }}
-{{- $name := include "unstale.fullname" . }}
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ print $name "-removals-create" | quote }}
-  labels: {{- include "unstale.labels" . | nindent 4 }}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
-    - {apiGroups: [unstale.dev], apiVersions: ["*"], operations: [CREATE], resources: [removals]}
-  matchConditions:
-  - name: agents
-    expression: request.userInfo.username in {{ include "unstale.agentUsers" . }}
-  variables:
-  - name: callerNode
-    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+
+{{ include "unstale.policyHead" (dict "root" . "name" "removals-create" "operation" "CREATE" "group" "unstale.dev" "resource" "removals") }}
   validations:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
@@ -53,25 +38,8 @@ spec:
   - expression: bytes("%s %s".format([dyn(object.metadata), dyn(object).?time.orValue("")])).size() <= 4096
     message: the metadata and the time of a Removal must not exceed 4 KiB
     reason: Forbidden
----
-{{ include "unstale.policyBinding" (dict "root" . "name" (print $name "-removals-create")) }}
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ print $name "-removals-delete" | quote }}
-  labels: {{- include "unstale.labels" . | nindent 4 }}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
-    - {apiGroups: [unstale.dev], apiVersions: ["*"], operations: [DELETE], resources: [removals]}
-  matchConditions:
-  - name: agents
-    expression: request.userInfo.username in {{ include "unstale.agentUsers" . }}
-  variables:
-  - name: callerNode
-    expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+
+{{ include "unstale.policyHead" (dict "root" . "name" "removals-delete" "operation" "DELETE" "group" "unstale.dev" "resource" "removals") }}
   validations:
   - expression: variables.callerNode != ""
     message: the token must be bound to a pod on a node
@@ -80,6 +48,4 @@ spec:
       oldObject.metadata.?labels[?"unstale.dev/report"].orValue("") == {{ toJson $settings.report }}
     message: the label unstale.dev/report must name the SweepReport of this release
     reason: Forbidden
----
-{{ include "unstale.policyBinding" (dict "root" . "name" (print $name "-removals-delete")) }}
 {{- end }}

@@ -13,12 +13,12 @@ administrator resets the recorded number of Nodes after a scale-down.
 */}}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- if and .Values.admissionPolicies.enabled $settings.report }}
-{{- $name := include "unstale.fullname" . }}
+{{- $name := printf "%s-reports" (include "unstale.fullname" .) }}
 {{- $agents := include "unstale.agentUsers" . }}
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: {{ print $name "-reports" | quote }}
+  name: {{ quote $name }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
 spec:
   failurePolicy: Fail
@@ -58,5 +58,5 @@ spec:
     message: only pruners may write status.recovery
     reason: Forbidden
 ---
-{{ include "unstale.policyBinding" (dict "root" . "name" (print $name "-reports")) }}
+{{ include "unstale.policyBinding" (dict "root" . "name" $name) }}
 {{- end }}
