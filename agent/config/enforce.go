@@ -15,7 +15,7 @@ import (
 )
 
 // Modes returns the mode of every target by name, including node recovery and the kernel tables of every OS. It is the only
-// place where enforce, paused and reportOnly are combined. The chart follows the same rule in unstale.settings.
+// place where enforce, paused and reportOnly are combined. For RBAC, the chart follows the same rule in unstale.targets.
 func (c *Config) Modes() map[string]status.Mode {
 	modes := map[string]status.Mode{}
 	for _, target := range c.allTargetNames() {

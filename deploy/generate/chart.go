@@ -34,16 +34,17 @@ type chartPreset struct {
 	// Tables names the preset's kernel tables. BPF is set if any of them is a BPF map.
 	Tables []string `json:"tables,omitempty"`
 	BPF    bool     `json:"bpf,omitempty"`
+	// Names lists the entries, objects and tables that the preset stands for in config.enforce.
+	Names []string `json:"names"`
 }
 
 func chartPresets() map[string]chartPreset {
 	presets := map[string]chartPreset{}
 	for _, source := range config.Presets() {
 		preset := chartPreset{Groups: source.DetectionGroups, Entries: source.Entries, Objects: source.Objects}
-		if source.Kernel != nil {
-			preset.Tables = source.Kernel.IPSetAndMapNames()
-			preset.BPF = len(source.Kernel.BPFMaps) > 0
-		}
+		preset.Tables = source.Kernel.IPSetAndMapNames()
+		preset.BPF = source.Kernel != nil && len(source.Kernel.BPFMaps) > 0
+		preset.Names = append(source.TargetNames(), preset.Tables...)
 		presets[source.Name] = preset
 	}
 	return presets

@@ -469,7 +469,8 @@ func TestAgentsWithoutTargets(t *testing.T) {
 	}
 
 	runCLI(t, c.Kubeconfig, findCLIArgs(t, notes, "presets")...)
-	if notes = runHelmScript(t, c.Server, findHelmCommand(t, notes, "kured")); !strings.Contains(notes, "kured-lock") {
-		t.Errorf("the printed command added no target:\n%s", notes)
+	runHelmScript(t, c.Server, findHelmCommand(t, notes, "kured"))
+	if text := string(runCLI(t, c.Kubeconfig, "validate", "configmap:unstale/unstale", "-o", "yaml")); !strings.Contains(text, "kured-lock") {
+		t.Errorf("the printed command added no target:\n%s", text)
 	}
 }

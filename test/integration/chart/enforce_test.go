@@ -152,8 +152,8 @@ const (
 	bpfMapFields = "pinPath: /sys/fs/bpf/a, expect: {type: Hash, keySize: 4}, ipFields: [{offset: 0, size: 4}], scope: Node, writer: PerSandbox"
 )
 
-// TestChartAndAgentAgree compares the chart with the agent, because each resolves enforce by itself. Both must accept the same
-// names, and the notes must show every target in the mode that the agent gives it.
+// TestChartAndAgentAgree compares the chart with the agent, because each resolves enforce by itself. The chart must grant what
+// the agent's modes require. A name that the agent rejects must grant nothing.
 func TestChartAndAgentAgree(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -176,6 +176,11 @@ func TestChartAndAgentAgree(t *testing.T) {
   {name: longhorn-nodes, ` + objectFields + `}, {name: npm-pods, reportOnly: true, ` + objectFields + `}]`,
 			accepted: []string{"'*'", "nfd", "nri-plugins", "longhorn", "nfd-features"},
 			rejected: []string{"kured", "azure-npm", "node-resource-topologies"},
+		},
+		"replaced table": {
+			targets:  "presets: [azure-npm], objects: [{name: npm-pods, " + objectFields + "}, {name: nfd-features, " + objectFields + "}]",
+			accepted: []string{"azure-npm"},
+			rejected: []string{"nfd"},
 		},
 		"kernel tables": {
 			targets: `presets: [azure-npm, kured], kernel: {runtimeEndpoint: /run/a, hostLocalNetworks: [/cni/a],
@@ -203,23 +208,29 @@ func TestChartAndAgentAgree(t *testing.T) {
 			t.Run(name+"/"+strings.ReplaceAll(list, ",", ""), func(t *testing.T) { // Helm splits a path at commas
 				fields := "enforce: [" + list + "], " + test.targets
 				cfg, agentErr := config.Parse([]byte("{apiVersion: unstale.dev/v1alpha1, kind: AgentConfiguration, " + fields + "}"))
-				notes, chartErr := renderNotes(t, fields)
-				if want := slices.Contains(test.accepted, list); (agentErr == nil) != want || (chartErr == nil) != want {
-					t.Fatalf("got the errors %v from the agent and %v from the chart, want the list to be accepted: %t", agentErr, chartErr, want)
+				isAccepted := slices.Contains(test.accepted, list)
+				if (agentErr == nil) != isAccepted {
+					t.Fatalf("got the error %v from the agent, want the list to be accepted: %t", agentErr, isAccepted)
 				}
-				if agentErr != nil {
-					reason := regexp.MustCompile(`can only report|the valid names are .{1,800}`) // the agent shortens a longer error
-					framework.Equal(t, reason.FindString(chartErr.Error()), reason.FindString(agentErr.Error()))
+				objects := renderObjects(t, "config: {"+fields+"}")
+				if isAccepted {
+					assertTargetPermissions(t, objects, cfg, false)
 					return
 				}
-				modes := map[string]status.Mode{}
-				for _, row := range regexp.MustCompile(`(?m)^  (\S+) +(Enforce|Report) `).FindAllStringSubmatch(notes, -1) {
-					modes[row[1]] = status.Mode(row[2])
+				unenforced := renderObjects(t, "config: {"+test.targets+"}")
+				for _, role := range []string{"unstale", "unstale-targets", "unstale-pruner"} {
+					framework.Equal(t, rolePermissions(t, objects, role), rolePermissions(t, unenforced, role))
 				}
-				framework.Equal(t, modes, cfg.Modes())
-				framework.Equal(t, strings.Contains(notes, "PAUSED:"), cfg.Paused)
 			})
 		}
+	}
+}
+
+func TestNotesMentionPause(t *testing.T) {
+	for _, paused := range []bool{false, true} {
+		notes, err := renderNotes(t, fmt.Sprint("presets: [nfd], enforce: [nfd], paused: ", paused))
+		framework.Equal(t, err, nil)
+		framework.Equal(t, strings.Contains(notes, "PAUSED:"), paused)
 	}
 }
 
@@ -228,7 +239,7 @@ func TestNotesWarnOfClearOnStop(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if rows := regexp.MustCompile(`(\S+) .*live nodes`).FindAllStringSubmatch(notes, -1); len(rows) != 1 || rows[0][1] != "cleared" {
+	if rows := regexp.MustCompile(`target (\S+) .*live nodes`).FindAllStringSubmatch(notes, -1); len(rows) != 1 || rows[0][1] != "cleared" {
 		t.Errorf("want only the target with clearOnStop to mention live nodes:\n%s", notes)
 	}
 }
@@ -245,17 +256,14 @@ func TestNotesSuggestNoLockBesideRecovery(t *testing.T) {
 	}
 }
 
-// TestEnforceMistakes verifies that the templates reject each mistake in what may be removed, because the hook can be skipped.
-// The error must say what to write.
+// TestEnforceMistakes verifies that the templates reject each mistake that could grant too much, because the hook can be skipped.
+// The error must say what to write. TestValidationHook has the names that grant nothing.
 func TestEnforceMistakes(t *testing.T) {
 	const rename = "target kured has the name of an enabled preset, so config.enforce could not tell them apart; rename it"
 	for fields, wantErr := range map[string]string{
-		"presets: [kured], pause: true":                  "pause", // a misspelled stop
-		"presets: [kured], enforce: [kured, kurd]":       `"kurd" in config.enforce is neither an enabled preset nor a configured target; the valid names are *, kured, kured-lock`,
-		"presets: [longhorn], enforce: [longhorn]":       `"longhorn" can only report, because of reportOnly: true; remove it from config.enforce`,
-		"presets: [longhorn], enforce: [longhorn-nodes]": `"longhorn-nodes" can only report`,
-		"enforce: ['*']":               "pass --set-json 'config.presets=[]'", // the detected presets
-		"enforce: ['*'], paused: true": "requires an explicit config.presets",
+		"presets: [kured], pause: true": "pause",                               // a misspelled stop
+		"enforce: ['*']":                "pass --set-json 'config.presets=[]'", // the detected presets
+		"enforce: ['*'], paused: true":  "requires an explicit config.presets",
 
 		"presets: [kured], entries: [{name: kured, " + entryFields + "}]":            rename,
 		"presets: [kured], objects: [{name: kured, " + objectFields + "}]":           rename,

@@ -229,39 +229,43 @@ func TestRBAC(t *testing.T) {
 		for name, settings := range map[string]string{"some": "enforce: [" + test.some + "]", "all": all, "paused": all + "\n  paused: true"} {
 			t.Run(test.name+"/"+name, func(t *testing.T) {
 				objects := renderObjects(t, "config:\n  "+settings+"\n"+test.values)
-				cfg := parseAgentConfig(t, objects)
-
-				var agentRules []kube.Rule
-				for _, target := range cfg.StatusTargets() {
-					agentRules = append(agentRules, status.Rules(&target)...)
-				}
-				if cfg.Kernel != nil {
-					agentRules = append(agentRules, kernel.Rules()...)
-					if test.windows {
-						agentRules = append(agentRules, kube.Allow("", "networking.k8s.io", "networkpolicies", "list"))
-					}
-				}
-				unpaused := *cfg
-				unpaused.Paused = false
-				isEnforced := func(t status.Target) bool { return t.Mode == status.Enforce }
-				if slices.ContainsFunc(unpaused.StatusTargets(), isEnforced) || slices.Contains(cfg.Enforce, "nodeRecovery") {
-					history := undo.HistoryRule()
-					if cfg.Paused {
-						history.Verbs = []string{"create"}
-					}
-					agentRules = append(agentRules, history)
-				}
-				assertPermissions(t, "agents", rolePermissions(t, objects, "unstale-targets"), agentRules)
-
-				var prunerRules []kube.Rule
-				if cfg.NodeRecovery != nil {
-					options := cfg.RecoveryOptions("test")
-					prunerRules = noderecovery.Rules(&options)
-				}
-				assertPermissions(t, "pruners", rolePermissions(t, objects, "unstale-pruner"), prunerRules)
+				assertTargetPermissions(t, objects, parseAgentConfig(t, objects), test.windows)
 			})
 		}
 	}
+}
+
+// assertTargetPermissions verifies that the roles for targets and for pruners grant exactly what the code requires for cfg.
+func assertTargetPermissions(t *testing.T, objects []*unstructured.Unstructured, cfg *config.Config, windows bool) {
+	t.Helper()
+	var agentRules []kube.Rule
+	for _, target := range cfg.StatusTargets() {
+		agentRules = append(agentRules, status.Rules(&target)...)
+	}
+	if cfg.Kernel != nil {
+		agentRules = append(agentRules, kernel.Rules()...)
+		if windows {
+			agentRules = append(agentRules, kube.Allow("", "networking.k8s.io", "networkpolicies", "list"))
+		}
+	}
+	unpaused := *cfg
+	unpaused.Paused = false
+	isEnforced := func(t status.Target) bool { return t.Mode == status.Enforce }
+	if slices.ContainsFunc(unpaused.StatusTargets(), isEnforced) || slices.Contains(cfg.Enforce, "nodeRecovery") {
+		history := undo.HistoryRule()
+		if cfg.Paused {
+			history.Verbs = []string{"create"}
+		}
+		agentRules = append(agentRules, history)
+	}
+	assertPermissions(t, "agents", rolePermissions(t, objects, "unstale-targets"), agentRules)
+
+	var prunerRules []kube.Rule
+	if cfg.NodeRecovery != nil {
+		options := cfg.RecoveryOptions("test")
+		prunerRules = noderecovery.Rules(&options)
+	}
+	assertPermissions(t, "pruners", rolePermissions(t, objects, "unstale-pruner"), prunerRules)
 }
 
 // TestAuthenticationRules verifies that agents can review tokens only if an endpoint requires them.
@@ -348,6 +352,7 @@ func TestUpdateStrategy(t *testing.T) {
 }
 
 // TestValidationHook runs the hook's command on the file that its pod gets, which must be the agents' configuration.
+// "unstale validate -" must say the same about the rendered manifests, for those who skip the hook.
 func TestValidationHook(t *testing.T) {
 	const target = "enforce: [a], presets: [], entries: [{name: a, resource: {group: a.test, version: v1, resource: widgets}, paths: [%s]}]"
 	for fields, wantErr := range map[string]string{
@@ -357,18 +362,30 @@ func TestValidationHook(t *testing.T) {
 		fmt.Sprintf(target, "{path: metadata.labels}"):                "paths[0].pattern",
 		"gracePeriod: 61m":                  "gracePeriod",
 		"kernel: {hostLocalNetworks: [/a]}": "runtimeEndpoint",
+
+		"presets: [kured], enforce: [kured, kurd]":       `"kurd": is neither an enabled preset nor a configured target; the valid names are *, kured, kured-lock`,
+		"presets: [longhorn], enforce: [longhorn]":       `"longhorn": can only report, because of reportOnly: true; remove it from this list`,
+		"presets: [longhorn], enforce: [longhorn-nodes]": `"longhorn-nodes": can only report`,
 	} {
-		objects := renderObjects(t, "config: {"+fields+"}")
+		manifests, err := Template(t, "config: {"+fields+"}")
+		if err != nil {
+			t.Fatal(err)
+		}
+		objects := decodeObjects(t, manifests)
 		pod := objectsOfKind[batchv1.Job](t, objects, "Job")[0].Spec.Template
 		text := pod.Annotations["unstale.dev/config"]
 		framework.Equal(t, strings.TrimSpace(text), strings.TrimSpace(agentConfigText(t, objects)))
 
 		dir, container := t.TempDir(), pod.Spec.Containers[0]
 		writeFile(t, filepath.Join(dir, pod.Spec.Volumes[0].DownwardAPI.Items[0].Path), text)
-		cmd := exec.Command(os.Args[0], container.Args[0], strings.Replace(container.Args[1], container.VolumeMounts[0].MountPath, dir, 1))
-		cmd.Env = append(os.Environ(), runCLIEnv+"=1")
-		if out, err := cmd.CombinedOutput(); (err == nil) != (wantErr == "") || !strings.Contains(string(out), wantErr) {
-			t.Errorf("%s: got %v and %s, want the error %q", fields, err, out, wantErr)
+		hook := exec.Command(os.Args[0], container.Args[0], strings.Replace(container.Args[1], container.VolumeMounts[0].MountPath, dir, 1))
+		pipeline := exec.Command(os.Args[0], "validate", "-")
+		pipeline.Stdin = strings.NewReader(manifests)
+		for _, cmd := range []*exec.Cmd{hook, pipeline} {
+			cmd.Env = append(os.Environ(), runCLIEnv+"=1")
+			if out, err := cmd.CombinedOutput(); (err == nil) != (wantErr == "") || !strings.Contains(string(out), wantErr) {
+				t.Errorf("%s: %q got %v and %s, want the error %q", fields, cmd.Args[1:], err, out, wantErr)
+			}
 		}
 	}
 }

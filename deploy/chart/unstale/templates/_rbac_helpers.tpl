@@ -74,35 +74,30 @@ the agent names in its errors.
 {{- define "unstale.targetRules" -}}
 {{- $isClusterRole := not .namespace }}
 {{- range .settings.entries }}
-  {{- $group := .resource.group | default "" }}
-  {{- $resource := .resource.resource }}
-  {{- $isEnforced := has .name $.settings.enforced }}
   {{- if eq .namespace $.namespace }}
 # {{ .name }}
     {{- /* Agents list the resource unless they know the namespace and name of each object. resourceNames would deny that list. */}}
     {{- if and .namespace .names }}
-- {apiGroups: [{{ quote $group }}], resources: [{{ quote $resource }}], resourceNames: {{ toJson .names }}, verbs: [get]}
+- {apiGroups: [{{ quote .group }}], resources: [{{ quote .resource.resource }}], resourceNames: {{ toJson .names }}, verbs: [get]}
     {{- else }}
-- {apiGroups: [{{ quote $group }}], resources: [{{ quote $resource }}], verbs: [get, list]}
+- {apiGroups: [{{ quote .group }}], resources: [{{ quote .resource.resource }}], verbs: [get, list]}
     {{- end }}
-    {{- if $isEnforced }}
-- {apiGroups: [{{ quote $group }}], resources: [{{ quote .patchedResource }}], {{ with .names }}resourceNames: {{ toJson . }}, {{ end }}verbs: [patch]}
+    {{- if .enforced }}
+- {apiGroups: [{{ quote .group }}], resources: [{{ quote .patchedResource }}], {{ with .names }}resourceNames: {{ toJson . }}, {{ end }}verbs: [patch]}
     {{- end }}
   {{- end }}
-  {{- $mayHaveCRD := contains "." $group }}
-  {{- if and $isClusterRole $isEnforced $mayHaveCRD }}
+  {{- $mayHaveCRD := contains "." .group }}
+  {{- if and $isClusterRole .enforced $mayHaveCRD }}
   {{- /* The CRD shows whether a patch through the target's API version would erase the fields of another version. */}}
-- {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: [{{ print $resource "." $group | quote }}], verbs: [get]}
+- {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: [{{ print .resource.resource "." .group | quote }}], verbs: [get]}
   {{- end }}
 {{- end }}
 
 {{- range .settings.objects }}
   {{- if eq .namespace $.namespace }}
 # {{ .name }}
-  {{- $isEnforced := has .name $.settings.enforced }}
   {{- /* If the response to a deletion is lost, agents get the object to see whether it is gone. */}}
-  {{- $verbs := ternary "list, get, delete" "list" $isEnforced }}
-- {apiGroups: [{{ .resource.group | default "" | quote }}], resources: [{{ quote .resource.resource }}], verbs: [{{ $verbs }}]}
+- {apiGroups: [{{ quote .group }}], resources: [{{ quote .resource.resource }}], verbs: [list{{ if .enforced }}, get, delete{{ end }}]}
   {{- end }}
 {{- end }}
 
@@ -141,10 +136,9 @@ the agent names in its errors.
 {{- define "unstale.prunerRules" -}}
 {{- $recovery := .settings.config.nodeRecovery }}
 {{- $isClusterRole := not .namespace }}
-{{- $isEnforced := has "nodeRecovery" .settings.enforced }}
 {{- $taints := ($recovery.taint).after }}
 {{- $prunes := ($recovery.prune).after }}
-{{- if and $isClusterRole $isEnforced }}
+{{- if and $isClusterRole .settings.recoveryEnforced }}
   {{- /* Even if tainting is disabled, pruners patch Nodes to remove the taints that they added earlier. */}}
 - {apiGroups: [""], resources: [nodes], verbs: [patch{{ if $prunes }}, delete{{ end }}]}
 {{- end }}

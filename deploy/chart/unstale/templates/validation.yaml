@@ -1,7 +1,6 @@
 {{- /*
-Rejects the values that only the chart cannot support, and mistakes in what may be removed, because hooks can be skipped. The
-schema and validate-job.yaml check the rest, including whether a lock may be enforced beside node recovery, and a table
-without a container runtime.
+Rejects the values that only the chart cannot support, and those that would grant more than the user has reviewed, because hooks
+can be skipped. The schema and validate-job.yaml check the rest, such as the names in config.enforce.
 */}}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- $config := $settings.config }}
@@ -18,25 +17,15 @@ without a container runtime.
   "enforce a new preset only in a later upgrade, so that its admission policies precede its permissions") }}
 {{- end }}
 
-{{- $configured := $config.presets | default list }}
 {{- range concat $settings.entries $settings.objects (($config.kernel).ipsets | default list) (($config.kernel).bpfMaps | default list) }}
-{{- if has .name ($config.presets | default list) }}
+{{- if has .name $config.presets }}
 {{- fail (printf "target %s has the name of an enabled preset, so config.enforce could not tell them apart; rename it" .name) }}
-{{- end }}
-{{- $configured = append $configured .name }}
-{{- end }}
-{{- range $config.enforce }}
-{{- if hasKey $settings.choices . }}
-{{- else if has . $configured }}{{ fail (printf "%q can only report, because of reportOnly: true; remove it from config.enforce" .) }}
-{{- else }}
-{{- $valid := keys $settings.choices | sortAlpha | join ", " }}
-{{- fail (printf "%q in config.enforce is neither an enabled preset nor a configured target; the valid names are %s" . $valid) }}
 {{- end }}
 {{- end }}
 
 {{- /* The policy of such a target and the policy for node recovery's taint would each deny what the other allows. */}}
 {{- range $settings.entries }}
-{{- if and $settings.recovery $.Values.admissionPolicies.enabled (has .name $settings.enforced) (not .resource.group) (eq .patchedResource "nodes") }}
+{{- if and $settings.recovery $.Values.admissionPolicies.enabled .enforced (not .group) (eq .patchedResource "nodes") }}
 {{- fail (print "target " .name " patches Nodes, which the admission policies cannot allow together with config.nodeRecovery; "
   "do not enforce the target, or move it to a second release with its own config.report.name and ports") }}
 {{- end }}
@@ -62,7 +51,7 @@ without a container runtime.
 {{- range $setting, $isSet := $needsDaemonSet }}
 {{- if $isSet }}{{ fail (printf "%s requires an agent on every node, which kind=Deployment does not run; remove it, or set kind=DaemonSet" $setting) }}{{ end }}
 {{- end }}
-{{- if include "unstale.isPrivate" ($settings.config.http.metricsAddress | default "") }}
+{{- if include "unstale.isPrivate" ($config.http.metricsAddress | default "") }}
 {{- fail "kind=Deployment requires a config.http.metricsAddress that the kubelet can probe; unset it, or use an address such as :7951" }}
 {{- end }}
 {{- end }}

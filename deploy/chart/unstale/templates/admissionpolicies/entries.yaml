@@ -29,11 +29,10 @@ nodes.yaml decides how a Node may be patched, and ../validation.yaml refuses to 
 */}}
 {{- $policies := dict }}
 {{- range $target := $settings.entries }}
-{{- $group := $target.resource.group | default "" }}
-{{- if not (and $settings.recovery (eq $group "") (eq $target.patchedResource "nodes")) }}
+{{- if not (and $settings.recovery (eq $target.group "") (eq $target.patchedResource "nodes")) }}
 {{- $inStatus := hasSuffix "/status" $target.patchedResource }}
-{{- $name := printf "entries-%s%s.%s" $target.resource.resource (ternary "" "-metadata" $inStatus) $group | trimSuffix "." }}
-{{- $policy := index $policies $name | default (dict "group" $group "resource" $target.patchedResource "fields" dict) }}
+{{- $name := printf "entries-%s%s.%s" $target.resource.resource (ternary "" "-metadata" $inStatus) $target.group | trimSuffix "." }}
+{{- $policy := index $policies $name | default (dict "group" $target.group "resource" $target.patchedResource "fields" dict) }}
 {{- $_ := set $policies $name $policy }}
 {{- if not $target.reportOnly }}
 {{- range $path := $target.paths }}

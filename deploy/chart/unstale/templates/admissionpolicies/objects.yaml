@@ -15,9 +15,8 @@ resource count, whether or not they are enforced, except for those with reportOn
 {{- /* Group the targets by resource. */}}
 {{- $policies := dict }}
 {{- range $target := $settings.objects }}
-{{- $group := $target.resource.group | default "" }}
-{{- $name := printf "objects-%s.%s" $target.resource.resource $group | trimSuffix "." }}
-{{- $policy := index $policies $name | default (dict "group" $group "resource" $target.resource.resource "selectors" list) }}
+{{- $name := printf "objects-%s.%s" $target.resource.resource $target.group | trimSuffix "." }}
+{{- $policy := index $policies $name | default (dict "group" $target.group "resource" $target.resource.resource "selectors" list) }}
 {{- if not $target.reportOnly }}
 {{- $_ := set $policy "selectors" (append $policy.selectors (include "unstale.cel.selectsObject" $target) | uniq) }}
 {{- end }}
