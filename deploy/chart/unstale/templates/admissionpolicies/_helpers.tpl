@@ -16,15 +16,18 @@ No policy depends on config.enforce or config.paused. Helm applies roles before 
 before a later upgrade grants the writes that it restricts. An upgrade that both adds and enforces a target leaves a short gap.
 */}}
 
-{{/*
-unstale.policyHead renders a binding, and then its policy up to the variable callerNode. The caller continues with its own variables
-and its validations. The policy matches the requests of agents with an .operation on a .resource of a .group. The last two are
-YAML, so quote them if they come from the user. The .name follows that of the release, and .root is the top-level context.
-*/}}
+{{/* unstale.policyHead renders a binding, and the start of its policy. Their .name follows that of the release. .root is the top-level context. */}}
 {{- define "unstale.policyHead" -}}
 {{- $name := printf "%s-%s" (include "unstale.fullname" .root) .name -}}
 ---
-{{ include "unstale.policyBinding" (dict "root" .root "name" $name) }}
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ quote $name }}
+  labels: {{- include "unstale.labels" .root | nindent 4 }}
+spec:
+  policyName: {{ quote $name }}
+  validationActions: [Deny, Audit]
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -33,6 +36,14 @@ metadata:
   labels: {{- include "unstale.labels" .root | nindent 4 }}
 spec:
   failurePolicy: Fail
+{{- end -}}
+
+{{/*
+unstale.agentPolicy continues unstale.policyHead up to the first variable, for the requests of agents with an .operation on a
+.resource of a .group. The last two are YAML, so quote them if they come from the user.
+*/}}
+{{- define "unstale.agentPolicy" -}}
+{{ include "unstale.policyHead" . }}
   matchConstraints:
     resourceRules:
     - {apiGroups: [{{ .group }}], apiVersions: ["*"], operations: [{{ .operation }}], resources: [{{ .resource }}]}
@@ -44,16 +55,10 @@ spec:
     expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
 {{- end -}}
 
-{{/* unstale.policyBinding renders the binding that puts the policy .name into effect. .root is the top-level context. */}}
-{{- define "unstale.policyBinding" -}}
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: {{ quote .name }}
-  labels: {{- include "unstale.labels" .root | nindent 4 }}
-spec:
-  policyName: {{ quote .name }}
-  validationActions: [Deny, Audit]
+{{- define "unstale.requireCallerNode" -}}
+- expression: variables.callerNode != ""
+  message: the token must be bound to a pod on a node
+  reason: Forbidden
 {{- end -}}
 
 {{/* unstale.splitPath splits a field path into a JSON list. For example, status.groups[example.com/a] has three elements. */}}

@@ -64,7 +64,7 @@ generation of some resources, such as that of a Deployment whose annotations cha
 {{- end }}
 {{- end }}
 {{- $parents := keys $mayChange | sortAlpha }}
-{{ include "unstale.policyHead" (dict "root" $ "name" $name "operation" "UPDATE" "group" (quote $policy.group) "resource" (quote $policy.resource)) }}
+{{ include "unstale.agentPolicy" (dict "root" $ "name" $name "operation" "UPDATE" "group" (quote $policy.group) "resource" (quote $policy.resource)) }}
   # The entries at each path, after and before the request.
   {{- range $i, $path := $paths }}
   {{- $elements := include "unstale.splitPath" $path | fromJsonArray }}
@@ -87,9 +87,7 @@ generation of some resources, such as that of a Deployment whose annotations cha
       {{ include "unstale.cel.fieldOrDefault" (dict "of" "oldObject" "path" (fromJsonArray $parent) "default" "{}") }}
   {{- end }}
   validations:
-  - expression: variables.callerNode != ""
-    message: the token must be bound to a pod on a node
-    reason: Forbidden
+  {{- include "unstale.requireCallerNode" $ | nindent 2 }}
   - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden
@@ -111,11 +109,11 @@ generation of some resources, such as that of a Deployment whose annotations cha
         {{ $new }}.all(v, v in {{ $old }}))
     message: {{ printf "entries in %s may only be removed, not added or changed" $path | quote }}
     reason: Forbidden
-  {{- with $selectors := (index $policy.fields $path).selectors }}
+  {{- with (index $policy.fields $path).selectors }}
   # Other writers share the metadata, so each entry must either remain or be selected by a target.
   - expression: >-
       {{ $old }}.all(v, v in {{ $new }} ||
-        {{- join " ||\n" $selectors | nindent 8 }})
+        {{- join " ||\n" . | nindent 8 }})
     message: {{ printf "only entries that a target selects may be removed from %s" $path | quote }}
     reason: Forbidden
   {{- end }}

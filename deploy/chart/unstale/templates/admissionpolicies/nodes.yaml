@@ -24,7 +24,7 @@ If the preset kubernetes is enforced, any agent's token can also delete the Leas
 {{- $taint := $settings.config.nodeRecovery.taint | default dict }}
 {{- $optInLabel := $settings.config.nodeRecovery.label | default "unstale.dev/removable" }}
 
-{{ include "unstale.policyHead" (dict "root" . "name" "node-taint" "operation" "UPDATE" "group" (quote "") "resource" "nodes") }}
+{{ include "unstale.agentPolicy" (dict "root" . "name" "node-taint" "operation" "UPDATE" "group" (quote "") "resource" "nodes") }}
   - name: labels
     expression: oldObject.metadata.?labels.orValue({})
   - name: readyUnknown
@@ -46,9 +46,7 @@ If the preset kubernetes is enforced, any agent's token can also delete the Leas
       oldObject.spec.?taints.orValue([]).filter(t,
         !(t.key == "node.kubernetes.io/out-of-service" && t.?value.orValue("") == "unstale"))
   validations:
-  - expression: variables.callerNode != ""
-    message: the token must be bound to a pod on a node
-    reason: Forbidden
+  {{- include "unstale.requireCallerNode" $ | nindent 2 }}
   {{- range list "labels" "annotations" "finalizers" "ownerReferences" }}
   - expression: object.metadata.?{{ . }} == oldObject.metadata.?{{ . }}
     message: metadata.{{ . }} of a Node must not change
@@ -95,15 +93,13 @@ If the preset kubernetes is enforced, any agent's token can also delete the Leas
     reason: Forbidden
   {{- end }}
 
-{{ include "unstale.policyHead" (dict "root" . "name" "node-delete" "operation" "DELETE" "group" (quote "") "resource" "nodes") }}
+{{ include "unstale.agentPolicy" (dict "root" . "name" "node-delete" "operation" "DELETE" "group" (quote "") "resource" "nodes") }}
   - name: labels
     expression: oldObject.metadata.?labels.orValue({})
   - name: readyUnknown
     expression: oldObject.?status.?conditions.orValue([]).exists(c, c.type == "Ready" && c.status == "Unknown")
   validations:
-  - expression: variables.callerNode != ""
-    message: the token must be bound to a pod on a node
-    reason: Forbidden
+  {{- include "unstale.requireCallerNode" $ | nindent 2 }}
   - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden

@@ -24,11 +24,9 @@ resource count, whether or not they are enforced, except for those with reportOn
 {{- end }}
 
 {{- range $name, $policy := $policies }}
-{{ include "unstale.policyHead" (dict "root" $ "name" $name "operation" "DELETE" "group" (quote $policy.group) "resource" (quote $policy.resource)) }}
+{{ include "unstale.agentPolicy" (dict "root" $ "name" $name "operation" "DELETE" "group" (quote $policy.group) "resource" (quote $policy.resource)) }}
   validations:
-  - expression: variables.callerNode != ""
-    message: the token must be bound to a pod on a node
-    reason: Forbidden
+  {{- include "unstale.requireCallerNode" $ | nindent 2 }}
   - expression: oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("false").lowerAscii() == "false"
     message: the object is protected by the unstale.dev/keep annotation
     reason: Forbidden

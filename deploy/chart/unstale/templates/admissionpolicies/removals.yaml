@@ -16,11 +16,9 @@ With them, the token can still do the following:
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- if and .Values.admissionPolicies.enabled $settings.report }}
 
-{{ include "unstale.policyHead" (dict "root" . "name" "removals-create" "operation" "CREATE" "group" "unstale.dev" "resource" "removals") }}
+{{ include "unstale.agentPolicy" (dict "root" . "name" "removals-create" "operation" "CREATE" "group" "unstale.dev" "resource" "removals") }}
   validations:
-  - expression: variables.callerNode != ""
-    message: the token must be bound to a pod on a node
-    reason: Forbidden
+  {{- include "unstale.requireCallerNode" $ | nindent 2 }}
   - expression: >-
       object.metadata.?labels[?"unstale.dev/report"].orValue("") == {{ toJson $settings.report }}
     message: the label unstale.dev/report must name the SweepReport of this release
@@ -39,11 +37,9 @@ With them, the token can still do the following:
     message: the metadata and the time of a Removal must not exceed 4 KiB
     reason: Forbidden
 
-{{ include "unstale.policyHead" (dict "root" . "name" "removals-delete" "operation" "DELETE" "group" "unstale.dev" "resource" "removals") }}
+{{ include "unstale.agentPolicy" (dict "root" . "name" "removals-delete" "operation" "DELETE" "group" "unstale.dev" "resource" "removals") }}
   validations:
-  - expression: variables.callerNode != ""
-    message: the token must be bound to a pod on a node
-    reason: Forbidden
+  {{- include "unstale.requireCallerNode" $ | nindent 2 }}
   - expression: >-
       oldObject.metadata.?labels[?"unstale.dev/report"].orValue("") == {{ toJson $settings.report }}
     message: the label unstale.dev/report must name the SweepReport of this release

@@ -13,15 +13,8 @@ administrator resets the recorded number of Nodes after a scale-down.
 */}}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- if and .Values.admissionPolicies.enabled $settings.report }}
-{{- $name := printf "%s-reports" (include "unstale.fullname" .) }}
 {{- $agents := include "unstale.agentUsers" . }}
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ quote $name }}
-  labels: {{- include "unstale.labels" . | nindent 4 }}
-spec:
-  failurePolicy: Fail
+{{ include "unstale.policyHead" (dict "root" . "name" "reports") }}
   matchConstraints:
     resourceRules:
     - apiGroups: [unstale.dev]
@@ -57,6 +50,4 @@ spec:
       {{- end }}
     message: only pruners may write status.recovery
     reason: Forbidden
----
-{{ include "unstale.policyBinding" (dict "root" . "name" $name) }}
 {{- end }}
