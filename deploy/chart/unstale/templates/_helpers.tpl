@@ -14,12 +14,15 @@ app.kubernetes.io/name: {{ .Chart.Name }}
 app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- end -}}
 
+{{- define "unstale.chartLabels" -}}
+{{ include "unstale.selectorLabels" . }}
+app.kubernetes.io/version: {{ quote .Chart.AppVersion }}
+app.kubernetes.io/managed-by: {{ quote .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | quote }}
+{{- end -}}
+
 {{- define "unstale.labels" -}}
-{{- $labels := include "unstale.selectorLabels" . | fromYaml -}}
-{{- $_ := set $labels "app.kubernetes.io/version" .Chart.AppVersion -}}
-{{- $_ := set $labels "app.kubernetes.io/managed-by" .Release.Service -}}
-{{- $_ := set $labels "helm.sh/chart" (printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_") -}}
-{{- merge $labels (.Values.commonLabels | default dict) | toYaml -}}
+{{- merge (include "unstale.chartLabels" . | fromYaml) (.Values.commonLabels | default dict) | toYaml -}}
 {{- end -}}
 
 {{/* unstale.podLabels omits the chart's versions, which would replace the pods even if their image stays the same. */}}
@@ -38,16 +41,6 @@ app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- .Values.gossip.existingSecret | default (printf "%s-gossip" (include "unstale.fullname" .)) -}}
 {{- end -}}
 
-{{/*
-unstale.keyedTolerations returns a JSON list of the tolerations that have a key. A wildcard would let the scheduler pick a
-failed node, which looks the least loaded.
-*/}}
-{{- define "unstale.keyedTolerations" -}}
-{{- $tolerations := list -}}
-{{- range .Values.tolerations }}{{ if .key }}{{ $tolerations = append $tolerations . }}{{ end }}{{ end -}}
-{{- $tolerations | toJson -}}
-{{- end -}}
-
 {{/* unstale.priorityClassName returns the priority class of the agents, which may be empty. */}}
 {{- define "unstale.priorityClassName" -}}
 {{- if hasKey .Values "priorityClassName" }}{{ .Values.priorityClassName | default "" }}
@@ -57,18 +50,33 @@ failed node, which looks the least loaded.
 
 {{/* unstale.config renders the agent configuration: .Values.config merged over the chart's defaults. */}}
 {{- define "unstale.config" -}}
-{{- $gossip := dict "keyFile" "/etc/unstale-gossip/gossip.key" "service" (dict "namespace" .Release.Namespace "name" (include "unstale.serviceName" .)) -}}
-{{- $userGossip := .Values.config.gossip | default dict -}}
-{{- if $userGossip.peers }}{{ $_ := unset $gossip "service" }}{{ end -}}
-{{- if $userGossip.insecure }}{{ $_ := unset $gossip "keyFile" }}{{ end -}}
-{{- if eq .Values.kind "Deployment" -}}
-{{- /* The only agent is its own peer. Nothing outside the pod can reach its loopback address, so it needs no key. */ -}}
-{{- $gossip = dict "bindAddress" "127.0.0.1" "peers" (list "127.0.0.1:7947") "insecure" true -}}
+{{- mergeOverwrite (include "unstale.defaultConfig" . | fromYaml) (deepCopy .Values.config) | toYaml -}}
 {{- end -}}
-{{- $config := dict "apiVersion" "unstale.dev/v1alpha1" "kind" "AgentConfiguration" "enforce" list "paused" false "report" dict "gossip" $gossip -}}
-{{- if or .Values.podMonitor.enabled (eq .Values.kind "Deployment") }}{{ $_ := set $config "http" (dict "metricsAddress" ":7951") }}{{ end -}}
-{{- if not (hasKey .Values.config "presets") }}{{ $_ := set $config "presets" (include "unstale.detectedPresets" . | fromJsonArray) }}{{ end -}}
-{{- mergeOverwrite $config (deepCopy .Values.config) | toYaml -}}
+
+{{- define "unstale.defaultConfig" -}}
+apiVersion: unstale.dev/v1alpha1
+kind: AgentConfiguration
+enforce: []
+paused: false
+report: {}
+{{- if not (hasKey .Values.config "presets") }}
+presets: {{ include "unstale.detectedPresets" . }}
+{{- end }}
+{{- if or .Values.podMonitor.enabled (eq .Values.kind "Deployment") }}
+http: {metricsAddress: ":7951"}
+{{- end }}
+{{- if eq .Values.kind "Deployment" }}
+# The only agent is its own peer. Nothing outside the pod can reach its loopback address, so it needs no key.
+gossip: {bindAddress: 127.0.0.1, peers: ["127.0.0.1:7947"], insecure: true}
+{{- else }}
+gossip:
+  {{- if not (.Values.config.gossip).insecure }}
+  keyFile: /etc/unstale-gossip/gossip.key
+  {{- end }}
+  {{- if not (.Values.config.gossip).peers }}
+  service: {namespace: {{ quote .Release.Namespace }}, name: {{ include "unstale.serviceName" . | quote }}}
+  {{- end }}
+{{- end }}
 {{- end -}}
 
 {{/* unstale.isPrivate returns "true" if its argument, a host:port address, is empty or on loopback, and otherwise nothing. */}}
@@ -88,21 +96,16 @@ failed node, which looks the least loaded.
 {{- $detected | uniq | toJson -}}
 {{- end -}}
 
-{{/* unstale.presetsFlag returns the Helm flag that sets config.presets to the detected presets. */}}
 {{- define "unstale.presetsFlag" -}}
 --set-json 'config.presets={{ include "unstale.detectedPresets" . }}'
 {{- end -}}
 
 {{/* unstale.agentUsers returns the user names of the agents and pruners as a CEL list. */}}
 {{- define "unstale.agentUsers" -}}
-{{- $users := list (printf "system:serviceaccount:%s:%s" .Release.Namespace (include "unstale.fullname" .)) -}}
-{{- if kindIs "map" .Values.config.nodeRecovery -}}
-{{- $users = append $users (include "unstale.prunerUser" .) -}}
-{{- end -}}
-{{- $users | toJson -}}
+[{{ printf "system:serviceaccount:%s:%s" .Release.Namespace (include "unstale.fullname" .) | toJson }}
+{{- if kindIs "map" .Values.config.nodeRecovery }},{{ include "unstale.prunerUser" . | toJson }}{{ end }}]
 {{- end -}}
 
-{{/* unstale.prunerUser returns the user name of the pruners. */}}
 {{- define "unstale.prunerUser" -}}
 {{- printf "system:serviceaccount:%s:%s-pruner" .Release.Namespace (include "unstale.fullname" .) -}}
 {{- end -}}

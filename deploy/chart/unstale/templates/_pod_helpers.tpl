@@ -1,6 +1,10 @@
-{{/* unstale.startupChecksum takes the result of unstale.settings, and hashes the settings that agents read only at startup. */}}
-{{- define "unstale.startupChecksum" -}}
-{{- list .config.gossip .config.http .stateDir | toJson | sha256sum | trunc 16 -}}
+{{- define "unstale.podAnnotations" -}}
+{{- $settings := include "unstale.settings" . | fromJson -}}
+# Restarts the pods when a setting changes that agents read only at startup. Agents reload all other settings.
+checksum/startup-config: {{ list $settings.config.gossip $settings.config.http $settings.stateDir | toJson | sha256sum | trunc 16 | quote }}
+{{- with .Values.podAnnotations }}
+{{ toYaml . }}
+{{- end }}
 {{- end -}}
 
 {{- define "unstale.env" -}}
@@ -36,21 +40,19 @@ livenessProbe:
 {{- end -}}
 
 {{/*
-unstale.runtimeHostPath takes config.kernel, and returns the hostPath for the container runtime's socket as a JSON object, which
+unstale.runtimeHostPath takes config.kernel, and returns the hostPath for the container runtime's socket as YAML, which
 is empty without a runtimeEndpoint. It mounts the socket's directory, because the runtime recreates the socket when it restarts.
 If that directory is /run, it mounts only the socket, to avoid exposing those of other daemons.
 */}}
 {{- define "unstale.runtimeHostPath" -}}
-{{- $hostPath := dict -}}
-{{- with .runtimeEndpoint -}}
-  {{- $socket := trimPrefix "unix://" . -}}
-  {{- if has (dir $socket) (list "/run" "/var/run") -}}
-    {{- $hostPath = dict "path" $socket "type" "Socket" -}}
-  {{- else -}}
-    {{- $hostPath = dict "path" (dir $socket) "type" "Directory" -}}
-  {{- end -}}
-{{- end -}}
-{{- toJson $hostPath -}}
+{{- with .runtimeEndpoint }}
+  {{- $socket := trimPrefix "unix://" . }}
+  {{- if has (dir $socket) (list "/run" "/var/run") }}
+{path: {{ quote $socket }}, type: Socket}
+  {{- else }}
+{path: {{ dir $socket | quote }}, type: Directory}
+  {{- end }}
+{{- end }}
 {{- end -}}
 
 {{/*

@@ -39,10 +39,7 @@ spec:
     metadata:
       labels: {{- include "unstale.podLabels" $ | nindent 8 }}
         app.kubernetes.io/component: {{ $component }}
-      annotations:
-        # Restarts the pods when a setting changes that agents read only at startup. Agents reload all other settings.
-        checksum/startup-config: {{ include "unstale.startupChecksum" $settings | quote }}
-        {{- with $.Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+      annotations: {{- include "unstale.podAnnotations" $ | nindent 8 }}
     spec:
       serviceAccountName: {{ ternary (printf "%s-pruner" $name) $name $isPruner | quote }}
       # Gossip must work without the pod network, and kernel tables belong to the host's network namespace.
@@ -110,7 +107,7 @@ spec:
         {{- $kernel := $settings.config.kernel | default dict }}
         {{- /* When conntrack or service-backends becomes enforced, the agent sets sysctls of conntrack. */}}
         {{- $needsSysctl := dig "enabled" true ($kernel.conntrack | default dict) }}
-        {{- $runtime := include "unstale.runtimeHostPath" $kernel | fromJson }}
+        {{- $runtime := include "unstale.runtimeHostPath" $kernel | fromYaml }}
         volumeMounts:
         - {name: config, mountPath: /etc/unstale, readOnly: true}
         {{- if ($settings.config.gossip).keyFile }}

@@ -24,10 +24,7 @@ spec:
     metadata:
       labels: {{- include "unstale.podLabels" . | nindent 8 }}
         app.kubernetes.io/component: agent
-      annotations:
-        # Restarts the pods when a setting changes that agents read only at startup. Agents reload all other settings.
-        checksum/startup-config: {{ include "unstale.startupChecksum" $settings | quote }}
-        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+      annotations: {{- include "unstale.podAnnotations" . | nindent 8 }}
     spec:
       serviceAccountName: {{ quote $name }}
       {{- with include "unstale.priorityClassName" . }}
@@ -41,8 +38,11 @@ spec:
       tolerations:
       - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 60}
       - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 60}
-      {{- range include "unstale.keyedTolerations" . | fromJsonArray }}
+      {{- /* A toleration without a key would let the scheduler pick a failed node, which looks the least loaded. */}}
+      {{- range .Values.tolerations }}
+      {{- if .key }}
       - {{ toJson . }}
+      {{- end }}
       {{- end }}
       {{- with .Values.affinity }}
       affinity: {{- toYaml . | nindent 8 }}

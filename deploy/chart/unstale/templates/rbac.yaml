@@ -9,8 +9,8 @@ Only the pruners get the last one. They have their own ServiceAccount, so that a
 */}}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- $name := include "unstale.fullname" . }}
-{{- $accounts := list $name }}
-{{- if $settings.recovery }}{{ $accounts = append $accounts (printf "%s-pruner" $name) }}{{ end }}
+{{- $pruner := printf "%s-pruner" $name }}
+{{- $accounts := ternary (list $name $pruner) (list $name) $settings.recovery }}
 {{- range $accounts }}
 ---
 apiVersion: v1
@@ -29,10 +29,8 @@ metadata:
 {{- range $namespaces | uniq | sortAlpha }}
 {{- $args := dict "root" $ "settings" $settings "namespace" . }}
 {{- include "unstale.role" (dict "root" $ "name" $name "namespace" . "accounts" $accounts "rules" (include "unstale.agentRules" $args)) }}
-{{- $targets := printf "%s-targets" $name }}
-{{- include "unstale.role" (dict "root" $ "name" $targets "namespace" . "accounts" $accounts "rules" (include "unstale.targetRules" $args)) }}
+{{- include "unstale.role" (dict "root" $ "name" (print $name "-targets") "namespace" . "accounts" $accounts "rules" (include "unstale.targetRules" $args)) }}
 {{- if $settings.recovery }}
-{{- $pruner := printf "%s-pruner" $name }}
 {{- include "unstale.role" (dict "root" $ "name" $pruner "namespace" . "accounts" (list $pruner) "rules" (include "unstale.prunerRules" $args)) }}
 {{- end }}
 {{- end }}

@@ -1,5 +1,5 @@
-{{- $settings := include "unstale.settings" . | fromJson }}
-{{- if and ($settings.config.gossip).keyFile (not .Values.gossip.existingSecret) }}
+{{- $config := include "unstale.config" . | fromYaml }}
+{{- if and ($config.gossip).keyFile (not .Values.gossip.existingSecret) }}
 {{- /* The gossip key is the token that Kubernetes writes to this Secret. A random key would change with every rendering. */}}
 {{- $secret := include "unstale.gossipSecretName" . }}
 # This ServiceAccount has no permissions. It exists so that Kubernetes populates the Secret.

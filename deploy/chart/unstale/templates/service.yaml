@@ -1,5 +1,5 @@
-{{- $settings := include "unstale.settings" . | fromJson }}
-{{- if ($settings.config.gossip).service }}
+{{- $config := include "unstale.config" . | fromYaml }}
+{{- if ($config.gossip).service }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,5 +14,5 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "unstale.selectorLabels" . | nindent 4 }}
   ports:
-  - {name: gossip, port: {{ $settings.config.gossip.port | default 7947 | int }}, protocol: TCP}
+  - {name: gossip, port: {{ $config.gossip.port | default 7947 | int }}, protocol: TCP}
 {{- end }}

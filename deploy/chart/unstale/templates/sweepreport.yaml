@@ -1,5 +1,4 @@
-{{- $settings := include "unstale.settings" . | fromJson }}
-{{- with $settings.report }}
+{{- with (include "unstale.settings" . | fromJson).report }}
 apiVersion: unstale.dev/v1alpha1
 kind: SweepReport
 metadata:

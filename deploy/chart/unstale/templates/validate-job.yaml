@@ -41,8 +41,11 @@ spec:
       {{- range .Values.pruner.nodeLabels }}
       - {key: {{ quote . }}, operator: Exists}
       {{- end }}
-      {{- range include "unstale.keyedTolerations" . | fromJsonArray }}
+      {{- /* A toleration without a key would let the scheduler pick a failed node, which looks the least loaded. */}}
+      {{- range .Values.tolerations }}
+      {{- if .key }}
       - {{ toJson . }}
+      {{- end }}
       {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 6 }}
