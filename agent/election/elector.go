@@ -245,6 +245,55 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	return idleTick
 }
 
+// describe sets the fields of state that say why this agent is ineligible, or else which agents it cannot reach.
+func (c *checker) describe(state *State, members []*gossip.Member, settled bool) {
+	roster := c.roster.Load()
+	wasMissingSince := c.missingSince
+	c.missingSince = map[string]time.Time{}
+	if c.err != nil {
+		state.Ineligible = c.err.Error()
+		state.Minority = errors.Is(c.err, errMinority)
+		// Minorities rank all expected agents, so that the partitions do not each choose their own reporter.
+		reporter := gossip.Owner(namesOf(c.takeCensus(members).verified), activeSetKey)
+		if state.Minority {
+			reporter = gossip.Owner(roster.Expected.UnsortedList(), activeSetKey)
+		}
+		state.IsFallbackReporter = reporter == c.opts.Node || reporter == c.opts.Cluster.Address().String()
+		return
+	}
+	missing := c.takeCensus(members).missing
+	if !settled || len(missing) == 0 && len(members) > 1 {
+		return
+	}
+
+	departed := sets.New[string]()
+	for _, d := range c.opts.Cluster.Departures() {
+		departed.Insert(d.Name, d.Address.String())
+	}
+	// An agent that has never met another has no sign that gossip works. For all others, absences are part of churn.
+	isolated := len(members) == 1 && len(departed) == 0
+	now := time.Now()
+	for _, name := range sets.List(missing) {
+		c.missingSince[name] = cmp.Or(wasMissingSince[name], now)
+		if isolated || now.Sub(c.missingSince[name]) >= unreachableAfter {
+			state.Unreachable = append(state.Unreachable, name)
+		} else if !departed.Has(name) {
+			state.AwaitsAgents = true
+		}
+	}
+
+	// The first agent of an installation is briefly the only expected one. It waits longer for pods that are starting.
+	if isolated && c.opts.VerifyMembers {
+		wait := startupSpread
+		for endpoint := range roster.Endpoints {
+			if endpoint.Node != c.opts.Node {
+				wait = unreachableAfter
+			}
+		}
+		state.AwaitsAgents = state.AwaitsAgents || c.rosterTime.Sub(c.started) < wait
+	}
+}
+
 func (e *Elector) publishState(state *State) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

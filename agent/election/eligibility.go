@@ -1,18 +1,15 @@
 package election
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/gossip"
 )
@@ -60,25 +57,6 @@ type checker struct {
 	nextRefresh  time.Time            // when an agent that runs no checks reloads an outdated roster; zero if not scheduled
 	missingSince map[string]time.Time // since when each expected agent has not been a member
 	lastCensus   census
-}
-
-// census is the result of comparing the members with a roster. It must not be modified.
-type census struct {
-	roster            *Roster
-	members, verified []*gossip.Member
-	missing           sets.Set[string]
-	inMinority        bool
-}
-
-// takeCensus reuses its last result until the members or the roster change. An elected agent needs it several times per
-// second, and it takes milliseconds in a large cluster.
-func (c *checker) takeCensus(members []*gossip.Member) census {
-	roster := c.roster.Load()
-	if roster != c.lastCensus.roster || !slices.Equal(members, c.lastCensus.members) { // both are immutable
-		c.lastCensus = census{roster: roster, members: members, verified: roster.verify(members)}
-		c.lastCensus.missing, c.lastCensus.inMinority = roster.missingAgents(members)
-	}
-	return c.lastCensus
 }
 
 // sync runs a check or reloads the roster when one is due, and reports whether it did. Only elected agents that have
@@ -179,80 +157,4 @@ func (c *checker) checkEligibility(ctx context.Context) {
 	}
 	c.passed, c.err, c.lastFailure = false, err, c.lastCheck
 	c.backoff = min(max(2*c.backoff, minBackoff, retryInterval), slowInterval(max(len(members), expected)))
-}
-
-// loadRoster reloads the roster, and warns of unverified members. On error, the previous roster remains.
-func (c *checker) loadRoster(ctx context.Context) error {
-	self, _ := c.opts.Cluster.Member(c.opts.Node)
-	members := c.opts.Cluster.Members()
-	roster, err := c.opts.Roster(ctx)
-	if err != nil {
-		return err
-	}
-
-	// If the endpoints omit this agent, they cannot verify other members either. Either the EndpointSlices lag, or the
-	// agents do not advertise their pod IPs.
-	if !roster.Endpoints.Has(endpointOf(&self)) {
-		roster.Endpoints = nil
-	}
-	c.roster.Store(&roster)
-	c.rosterTime = time.Now()
-
-	// One line covers all, because after a large scale-down, the EndpointSlices are well ahead of gossip.
-	unverified := slices.DeleteFunc(members, func(m *gossip.Member) bool { return roster.Endpoints.Has(endpointOf(m)) })
-	if roster.Endpoints != nil && len(unverified) > 0 {
-		c.opts.Logger.Warn("member is not an endpoint of the agents' Service and owns no resources; "+
-			"that is normal for agents that have just stopped, but if this persists, see docs/tasks/operate.md#replace-a-stolen-gossip-key",
-			zap.String("member", unverified[0].Name), zap.Stringer("address", unverified[0].Address), zap.Int("count", len(unverified)))
-	}
-	return nil
-}
-
-// describe sets the fields of state that say why this agent is ineligible, or else which agents it cannot reach.
-func (c *checker) describe(state *State, members []*gossip.Member, settled bool) {
-	roster := c.roster.Load()
-	wasMissingSince := c.missingSince
-	c.missingSince = map[string]time.Time{}
-	if c.err != nil {
-		state.Ineligible = c.err.Error()
-		state.Minority = errors.Is(c.err, errMinority)
-		// Minorities rank all expected agents, so that the partitions do not each choose their own reporter.
-		reporter := gossip.Owner(namesOf(c.takeCensus(members).verified), activeSetKey)
-		if state.Minority {
-			reporter = gossip.Owner(roster.Expected.UnsortedList(), activeSetKey)
-		}
-		state.IsFallbackReporter = reporter == c.opts.Node || reporter == c.opts.Cluster.Address().String()
-		return
-	}
-	missing := c.takeCensus(members).missing
-	if !settled || len(missing) == 0 && len(members) > 1 {
-		return
-	}
-
-	departed := sets.New[string]()
-	for _, d := range c.opts.Cluster.Departures() {
-		departed.Insert(d.Name, d.Address.String())
-	}
-	// An agent that has never met another has no sign that gossip works. For all others, absences are part of churn.
-	isolated := len(members) == 1 && len(departed) == 0
-	now := time.Now()
-	for _, name := range sets.List(missing) {
-		c.missingSince[name] = cmp.Or(wasMissingSince[name], now)
-		if isolated || now.Sub(c.missingSince[name]) >= unreachableAfter {
-			state.Unreachable = append(state.Unreachable, name)
-		} else if !departed.Has(name) {
-			state.AwaitsAgents = true
-		}
-	}
-
-	// The first agent of an installation is briefly the only expected one. It waits longer for pods that are starting.
-	if isolated && c.opts.VerifyMembers {
-		wait := startupSpread
-		for endpoint := range roster.Endpoints {
-			if endpoint.Node != c.opts.Node {
-				wait = unreachableAfter
-			}
-		}
-		state.AwaitsAgents = state.AwaitsAgents || c.rosterTime.Sub(c.started) < wait
-	}
 }

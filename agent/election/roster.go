@@ -8,7 +8,9 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"time"
 
+	"go.uber.org/zap"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
@@ -61,6 +63,52 @@ func (r *Roster) missingAgents(members []*gossip.Member) (missing sets.Set[strin
 		missing.Delete(m.Name, m.Address.String())
 	}
 	return missing, 2*len(missing) > len(r.Expected)
+}
+
+// census is the result of comparing the members with a roster. It must not be modified.
+type census struct {
+	roster            *Roster
+	members, verified []*gossip.Member
+	missing           sets.Set[string]
+	inMinority        bool
+}
+
+// takeCensus reuses its last result until the members or the roster change. An elected agent needs it several times per
+// second, and it takes milliseconds in a large cluster.
+func (c *checker) takeCensus(members []*gossip.Member) census {
+	roster := c.roster.Load()
+	if roster != c.lastCensus.roster || !slices.Equal(members, c.lastCensus.members) { // both are immutable
+		c.lastCensus = census{roster: roster, members: members, verified: roster.verify(members)}
+		c.lastCensus.missing, c.lastCensus.inMinority = roster.missingAgents(members)
+	}
+	return c.lastCensus
+}
+
+// loadRoster reloads the roster, and warns of unverified members. On error, the previous roster remains.
+func (c *checker) loadRoster(ctx context.Context) error {
+	self, _ := c.opts.Cluster.Member(c.opts.Node)
+	members := c.opts.Cluster.Members()
+	roster, err := c.opts.Roster(ctx)
+	if err != nil {
+		return err
+	}
+
+	// If the endpoints omit this agent, they cannot verify other members either. Either the EndpointSlices lag, or the
+	// agents do not advertise their pod IPs.
+	if !roster.Endpoints.Has(endpointOf(&self)) {
+		roster.Endpoints = nil
+	}
+	c.roster.Store(&roster)
+	c.rosterTime = time.Now()
+
+	// One line covers all, because after a large scale-down, the EndpointSlices are well ahead of gossip.
+	unverified := slices.DeleteFunc(members, func(m *gossip.Member) bool { return roster.Endpoints.Has(endpointOf(m)) })
+	if roster.Endpoints != nil && len(unverified) > 0 {
+		c.opts.Logger.Warn("member is not an endpoint of the agents' Service and owns no resources; "+
+			"that is normal for agents that have just stopped, but if this persists, see docs/tasks/operate.md#replace-a-stolen-gossip-key",
+			zap.String("member", unverified[0].Name), zap.Stringer("address", unverified[0].Address), zap.Int("count", len(unverified)))
+	}
+	return nil
 }
 
 // ServiceRoster returns a RosterFunc that reads the EndpointSlices of the agents' Service. members returns the current gossip
