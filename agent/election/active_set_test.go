@@ -135,9 +135,9 @@ func TestMinority(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			roster := Roster{Expected: tc.expected, Endpoints: tc.endpoints}
-			_, inMinority := roster.missingAgents(members)
-			framework.Equal(t, inMinority, tc.wantMinority)
+			var cache rosterCache
+			cache.current.Store(&Roster{Expected: tc.expected, Endpoints: tc.endpoints})
+			framework.Equal(t, cache.takeCensus(members).inMinority, tc.wantMinority)
 		})
 	}
 }

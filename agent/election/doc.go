@@ -50,7 +50,4 @@
 // because a failed node stays in the roster for a while. If it has never met another agent, it does so at once. And the
 // first agent of an installation waits for startupSpread (30s) before it concludes that it is the only one, or for
 // unreachableAfter if other pods are starting.
-//
-// An agent that runs checks measures these waits in steps of busyTick (0.5s). The others usually wake up only every
-// idleTick (10s), or when the members change.
 package election

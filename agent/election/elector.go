@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -43,10 +44,14 @@ type Options struct {
 
 // Elector tracks the election for one agent. It is safe for concurrent use.
 type Elector struct {
-	opts Options
+	opts    Options
+	roster  rosterCache
+	recheck atomic.Bool // Recheck has been called since the last check started
 
 	// These fields are used only by Run.
-	checker     checker
+	self        eligibility
+	jitter      float64 // scales the backoff by 0.5 to 1, so that agents that fail together retry at different times
+	absences    absences
 	rankedSince time.Time // since when this agent has been active, a standby or the pruner; zero if it is none of them
 	lastWatcher time.Time // when it was last in the active set or a standby
 
@@ -61,11 +66,9 @@ func New(opts Options) *Elector {
 	opts.SettleTime = cmp.Or(opts.SettleTime, defaultSettleTime)
 	opts.Cluster.SetEligible(true)
 
-	e := &Elector{opts: opts, state: &State{}, changed: make(chan struct{})}
-	e.checker.started = time.Now()
-	e.checker.opts = &e.opts
-	e.checker.jitter = 0.5 + rand.Float64()/2 // between 0.5 and 1, so that agents that fail together retry at different times
-	e.checker.roster.Store(&Roster{})
+	e := &Elector{opts: opts, jitter: 0.5 + rand.Float64()/2, state: &State{}, changed: make(chan struct{})}
+	e.roster.current.Store(&Roster{})
+	e.absences = absences{opts: &e.opts, started: time.Now()}
 	return e
 }
 
@@ -120,38 +123,29 @@ func (e *Elector) waitForState(ctx context.Context, condition func(*State) bool)
 // during shutdown.
 func (e *Elector) Ranking() (active, others []string) {
 	members := e.VerifiedMembers()
-	cutoff := time.Now().Add(-e.minAge())
-	active, _ = elect(members, activeSetSize, cutoff)
+	active, _ = elect(members, activeSetSize, time.Now().Add(-e.minAge()))
 
-	var eligible, ineligible []string
+	byEligibility := map[bool][]string{}
 	for _, m := range members {
-		switch {
-		case slices.Contains(active, m.Name):
-			continue
-		case m.Eligible:
-			eligible = append(eligible, m.Name)
-		default:
-			ineligible = append(ineligible, m.Name)
+		if !slices.Contains(active, m.Name) {
+			byEligibility[m.Eligible] = append(byEligibility[m.Eligible], m.Name)
 		}
 	}
-	others = slices.Concat(
-		gossip.Rank(eligible, activeSetKey, len(eligible)),
-		gossip.Rank(ineligible, activeSetKey, len(ineligible)),
-	)
-	return active, others
+	rank := func(names []string) []string { return gossip.Rank(names, activeSetKey, len(names)) }
+	return active, slices.Concat(rank(byEligibility[true]), rank(byEligibility[false]))
 }
 
 // VerifiedMembers returns the members that are agent pods according to the last roster.
 func (e *Elector) VerifiedMembers() []*gossip.Member {
-	return e.checker.roster.Load().verify(e.opts.Cluster.Members())
+	return e.roster.current.Load().verify(e.opts.Cluster.Members())
 }
 
 // NotServing returns the nodes whose agent pods are not ready according to the last roster, which only elected agents
 // keep up to date. The caller must not modify the result.
-func (e *Elector) NotServing() sets.Set[string] { return e.checker.roster.Load().NotServing }
+func (e *Elector) NotServing() sets.Set[string] { return e.roster.current.Load().NotServing }
 
 // Recheck requests an early eligibility check, for example after a request has failed. It never blocks.
-func (e *Elector) Recheck() { e.checker.requested.Store(true) }
+func (e *Elector) Recheck() { e.recheck.Store(true) }
 
 // Run repeats the election periodically and after membership changes. When ctx is done, it publishes an empty State,
 // in which this agent has no role, and returns.
@@ -183,10 +177,10 @@ func (e *Elector) Run(ctx context.Context) {
 // returns the delay until the next sync.
 func (e *Elector) sync(ctx context.Context) time.Duration {
 	now := time.Now()
-	c := &e.checker
 	cutoff := now.Add(-e.minAge())
 	members := e.opts.Cluster.Members()
-	verified := c.takeCensus(members).verified
+	census := e.roster.takeCensus(members)
+	verified := census.verified
 
 	state := &State{}
 	state.Active, state.Pruner = elect(verified, activeSetSize, cutoff)
@@ -201,8 +195,7 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	}
 	switch {
 	case standby:
-		// A rolling update stops the next agent as soon as this one is ready, so a standby counts as settled. It has
-		// already learned the members from an old agent.
+		// A standby counts as settled, because it has already learned the members from an old agent.
 		e.rankedSince = now.Add(-e.opts.SettleTime)
 	case !watcher && state.Pruner != e.opts.Node:
 		e.rankedSince = time.Time{}
@@ -213,22 +206,25 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 
 	// The roster may be outdated if it has no endpoints, if this agent is alone, or if it omits members that would
 	// change the outcome.
-	rosterOutdated := e.opts.VerifyMembers && (c.roster.Load().Endpoints == nil || len(members) == 1)
+	rosterOutdated := e.opts.VerifyMembers && (census.roster.Endpoints == nil || len(members) == 1)
 	if len(verified) < len(members) {
 		unverifiedActive, unverifiedPruner := elect(members, activeSetSize, cutoff)
 		rosterOutdated = !slices.Equal(unverifiedActive, state.Active) || unverifiedPruner != state.Pruner
 	}
-	checked := c.sync(ctx, members, settled, rosterOutdated)
-	eligible := c.err == nil
+	checked := e.checkIfDue(ctx, census, settled, rosterOutdated)
+	eligible := e.self.verdict != ineligible
 	e.opts.Cluster.SetEligible(eligible)
 
-	c.describe(state, members, settled)
-	if settled && c.passed {
+	census = e.roster.takeCensus(members) // the roster may be new
+	e.absences.describe(state, census, e.roster.loadedAt, settled && eligible)
+	if !eligible {
+		e.describeIneligible(state, census)
+	} else if settled && e.self.verdict == passed {
 		state.IsActive = active
 		state.WatchesNodes = watcher
 		state.IsPruner = state.Pruner == e.opts.Node
 	}
-	if errors.Is(c.err, ErrSlow) {
+	if errors.Is(e.self.reason, ErrSlow) {
 		// All other agents may be slow too, and a mass deletion that nobody watches may start no hold.
 		state.WatchesNodes = slices.Contains(gossip.Rank(namesOf(verified), activeSetKey, activeSetSize), e.opts.Node)
 	}
@@ -245,37 +241,42 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	return idleTick
 }
 
-// describe sets the fields of state that say why this agent is ineligible, or else which agents it cannot reach.
-func (c *checker) describe(state *State, members []*gossip.Member, settled bool) {
-	roster := c.roster.Load()
-	wasMissingSince := c.missingSince
-	c.missingSince = map[string]time.Time{}
-	if c.err != nil {
-		state.Ineligible = c.err.Error()
-		state.Minority = errors.Is(c.err, errMinority)
-		// Minorities rank all expected agents, so that the partitions do not each choose their own reporter.
-		reporter := gossip.Owner(namesOf(c.takeCensus(members).verified), activeSetKey)
-		if state.Minority {
-			reporter = gossip.Owner(roster.Expected.UnsortedList(), activeSetKey)
-		}
-		state.IsFallbackReporter = reporter == c.opts.Node || reporter == c.opts.Cluster.Address().String()
-		return
+func (e *Elector) describeIneligible(state *State, c census) {
+	state.Ineligible = e.self.reason.Error()
+	state.Minority = errors.Is(e.self.reason, errMinority)
+	// Minorities rank all expected agents, so that the partitions do not each choose their own reporter.
+	reporter := gossip.Owner(namesOf(c.verified), activeSetKey)
+	if state.Minority {
+		reporter = gossip.Owner(c.roster.Expected.UnsortedList(), activeSetKey)
 	}
-	missing := c.takeCensus(members).missing
-	if !settled || len(missing) == 0 && len(members) > 1 {
+	state.IsFallbackReporter = reporter == e.opts.Node || reporter == e.opts.Cluster.Address().String()
+}
+
+// absences times how long the expected agents have been missing.
+type absences struct {
+	opts         *Options
+	started      time.Time
+	missingSince map[string]time.Time
+}
+
+// describe sets state.Unreachable and state.AwaitsAgents if this agent is elected, and otherwise resets the timers.
+func (a *absences) describe(state *State, c census, rosterLoadedAt time.Time, elected bool) {
+	wasMissingSince := a.missingSince
+	a.missingSince = map[string]time.Time{}
+	if !elected || len(c.missing) == 0 && len(c.members) > 1 {
 		return
 	}
 
 	departed := sets.New[string]()
-	for _, d := range c.opts.Cluster.Departures() {
+	for _, d := range a.opts.Cluster.Departures() {
 		departed.Insert(d.Name, d.Address.String())
 	}
 	// An agent that has never met another has no sign that gossip works. For all others, absences are part of churn.
-	isolated := len(members) == 1 && len(departed) == 0
+	isolated := len(c.members) == 1 && len(departed) == 0
 	now := time.Now()
-	for _, name := range sets.List(missing) {
-		c.missingSince[name] = cmp.Or(wasMissingSince[name], now)
-		if isolated || now.Sub(c.missingSince[name]) >= unreachableAfter {
+	for _, name := range sets.List(c.missing) {
+		a.missingSince[name] = cmp.Or(wasMissingSince[name], now)
+		if isolated || now.Sub(a.missingSince[name]) >= unreachableAfter {
 			state.Unreachable = append(state.Unreachable, name)
 		} else if !departed.Has(name) {
 			state.AwaitsAgents = true
@@ -283,14 +284,14 @@ func (c *checker) describe(state *State, members []*gossip.Member, settled bool)
 	}
 
 	// The first agent of an installation is briefly the only expected one. It waits longer for pods that are starting.
-	if isolated && c.opts.VerifyMembers {
+	if isolated && a.opts.VerifyMembers {
 		wait := startupSpread
-		for endpoint := range roster.Endpoints {
-			if endpoint.Node != c.opts.Node {
+		for endpoint := range c.roster.Endpoints {
+			if endpoint.Node != a.opts.Node {
 				wait = unreachableAfter
 			}
 		}
-		state.AwaitsAgents = state.AwaitsAgents || c.rosterTime.Sub(c.started) < wait
+		state.AwaitsAgents = state.AwaitsAgents || rosterLoadedAt.Sub(a.started) < wait
 	}
 }
 

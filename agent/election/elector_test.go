@@ -30,22 +30,24 @@ func TestLargeRoster(t *testing.T) {
 		roster.Endpoints.Insert(endpointOf(m))
 		roster.Expected.Insert(m.Name)
 	}
-	c := &checker{opts: &Options{GracePeriod: func() time.Duration { return time.Minute }}, passed: true}
-	c.roster.Store(roster)
+	e := &Elector{opts: Options{GracePeriod: func() time.Duration { return time.Minute }}, self: eligibility{verdict: passed}}
+	e.roster.current.Store(roster)
+	isCheckDue := func(members []*gossip.Member) bool {
+		return e.checkInterval(e.roster.takeCensus(members).inMinority, false) == 0
+	}
 
 	allocations := testing.AllocsPerRun(5, func() {
 		members := slices.Clone(members) // as Cluster.Members does
-		c.checkInterval(members, false)
-		c.describe(&State{}, members, true)
+		isCheckDue(members)
+		e.absences.describe(&State{}, e.roster.takeCensus(members), time.Time{}, true)
 	})
 	if allocations > 100 {
 		t.Errorf("got %v allocations for unchanged members, want at most 100", allocations)
 	}
 
-	isCheckDue := func(members []*gossip.Member) bool { return c.checkInterval(members, false) == 0 }
 	framework.Equal(t, isCheckDue(members[:2500]), false)
 	framework.Equal(t, isCheckDue(members[:2499]), true)
-	c.roster.Store(&Roster{Expected: sets.New(members[0].Name)})
+	e.roster.current.Store(&Roster{Expected: sets.New(members[0].Name)})
 	framework.Equal(t, isCheckDue(members[:2499]), false)
 }
 
@@ -75,7 +77,7 @@ func TestUnverifiedMembersShareOneWarning(t *testing.T) {
 		e := New(Options{Node: "node-4", Cluster: last, Logger: zap.New(core), Roster: func(context.Context) (Roster, error) {
 			return Roster{Endpoints: sets.New(Endpoint{Node: "node-4", IP: "10.0.0.4"})}, nil
 		}})
-		framework.Equal(t, e.checker.loadRoster(t.Context()), nil)
+		framework.Equal(t, e.roster.load(t.Context(), &e.opts), nil)
 		framework.Equal(t, logs.Len(), 1)
 		framework.Equal(t, logs.FilterField(zap.Int("count", 3)).Len(), 1)
 	})

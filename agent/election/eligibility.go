@@ -4,14 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-
-	"github.com/unstale/unstale/gossip"
 )
 
 // The package comment says what each of these waits prevents.
@@ -35,126 +31,118 @@ func slowInterval(agents int) time.Duration {
 	return max(maxCheckInterval/2, time.Duration(agents)*time.Second)
 }
 
-// checker decides whether this agent is eligible to own resources. A check has two parts: the agent's health check, and
-// the majority check, which compares the gossip members with the roster.
-//
-// The checker is in one of three states: unchecked, passed (c.passed) or ineligible (c.err). An unchecked agent can be
-// elected, but must pass a check before it starts working. Only the atomic fields are safe for concurrent use.
-type checker struct {
-	opts      *Options
-	started   time.Time
-	jitter    float64 // scales the backoff; between 0.5 and 1
-	roster    atomic.Pointer[Roster]
-	requested atomic.Bool // Recheck has been called since the last check started
+type verdict int
 
-	passed       bool                 // the agent has passed a check since it was elected, and is still eligible
-	err          error                // why the agent is ineligible
-	failures     int                  // consecutive failed checks
-	rosterTime   time.Time            // when the roster was last loaded
-	lastCheck    time.Time            // when the last check ended
-	lastFailure  time.Time            // when a check last left the agent ineligible
-	backoff      time.Duration        // the time between the checks of an ineligible agent
-	nextRefresh  time.Time            // when an agent that runs no checks reloads an outdated roster; zero if not scheduled
-	missingSince map[string]time.Time // since when each expected agent has not been a member
-	lastCensus   census
+const (
+	unchecked  verdict = iota // the agent can be elected, but must pass a check before it starts working
+	passed                    // it has passed a check since it was elected
+	ineligible                // it owns nothing until it passes a check
+)
+
+// eligibility says whether this agent may own resources. Only next decides that.
+type eligibility struct {
+	verdict     verdict
+	reason      error         // why the agent is ineligible, or else nil
+	failures    int           // consecutive failed checks
+	lastCheck   time.Time     // when the last check ended
+	lastFailure time.Time     // when a check last left the agent ineligible
+	backoff     time.Duration // the time between the checks of an ineligible agent
 }
 
-// sync runs a check or reloads the roster when one is due, and reports whether it did. Only elected agents that have
-// settled and ineligible agents run checks, so that the API load does not grow with the number of agents.
-func (c *checker) sync(ctx context.Context, members []*gossip.Member, settled, rosterOutdated bool) bool {
-	now := time.Now()
-	if !settled {
-		c.passed = false // the agent must pass a new check when it is next elected
-	}
-	if settled || c.err != nil {
-		due := now.Sub(c.lastCheck) >= c.checkInterval(members, rosterOutdated)
-		if due {
-			c.checkEligibility(ctx)
+// event is the outcome of a check, unless unsettled is set.
+type event struct {
+	unsettled bool // the agent is not elected, or has been for less than SettleTime
+	time      time.Time
+	census    census
+	err       error // from loading the roster, or from the health check
+}
+
+// next returns the eligibility after an event. The package comment has the diagram.
+func (e eligibility) next(ev event) eligibility {
+	if ev.unsettled {
+		if e.verdict == passed {
+			e.verdict = unchecked
 		}
-		return due
+		return e
 	}
 
-	// The other agents still reload an outdated roster, or they would not notice if unverified members filled the active
-	// set. The first reload waits for a random time, so that they do not all send their requests at once.
-	interval := slowInterval(len(members))
-	switch {
-	case !rosterOutdated:
-		c.nextRefresh = time.Time{}
-	case c.nextRefresh.IsZero():
-		c.nextRefresh = now.Add(rand.N(interval))
-	case now.After(c.nextRefresh):
-		c.nextRefresh = now.Add(interval)
-		return c.loadRoster(ctx) == nil // a failure is reported by the active agents
+	members, expected := len(ev.census.members), len(ev.census.roster.Expected)
+	minBackoff := retryInterval
+	if ev.census.inMinority {
+		ev.err = fmt.Errorf("%w: it sees %d of %d expected agents; check that the gossip port is open for TCP and UDP between all nodes",
+			errMinority, expected-len(ev.census.missing), expected)
+		// Each partition elects its own agents, which all send checks. Wait one second per partition of this size.
+		minBackoff = max(minBackoff, time.Duration(expected/max(members, 1))*time.Second)
 	}
-	return false
+	if ev.err == nil {
+		return eligibility{verdict: passed, lastCheck: ev.time, lastFailure: e.lastFailure, backoff: e.backoff}
+	}
+
+	e.lastCheck = ev.time
+	e.failures++
+	if e.verdict != ineligible {
+		if !ev.census.inMinority && (e.failures == 1 || apierrors.IsTooManyRequests(ev.err)) {
+			return e // tolerated
+		}
+		if ev.time.Sub(e.lastFailure) >= e.backoff+3*maxCheckInterval {
+			e.backoff = 0
+		}
+	}
+	e.verdict, e.reason, e.lastFailure = ineligible, ev.err, ev.time
+	e.backoff = min(max(2*e.backoff, minBackoff), slowInterval(max(members, expected)))
+	return e
 }
 
 // checkInterval returns the time from the last check to the next.
-func (c *checker) checkInterval(members []*gossip.Member, rosterOutdated bool) time.Duration {
-	inMinority := c.takeCensus(members).inMinority
-	regainedMajority := errors.Is(c.err, errMinority) && !inMinority
+func (e *Elector) checkInterval(inMinority, rosterOutdated bool) time.Duration {
+	regainedMajority := errors.Is(e.self.reason, errMinority) && !inMinority
 	switch {
-	case c.passed && inMinority:
+	case e.self.verdict == passed && inMinority:
 		// A working agent may have been cut off by a partition, and must find out immediately.
 		return 0
-	case c.err != nil && !regainedMajority:
+	case e.self.verdict == ineligible && !regainedMajority:
 		// An ineligible agent backs off, unless the member list shows that the cause has gone.
-		return time.Duration(c.jitter * float64(c.backoff))
-	case !c.passed, c.failures > 0, c.requested.Load():
+		return time.Duration(e.jitter * float64(e.self.backoff))
+	case e.self.verdict != passed, e.self.failures > 0, e.recheck.Load():
 		// The agent is waiting to start working, or there is a sign of a problem.
 		return retryInterval
 	case rosterOutdated:
 		return minCheckInterval
 	}
-	return min(max(c.opts.GracePeriod()/2, minCheckInterval), maxCheckInterval)
+	return min(max(e.opts.GracePeriod()/2, minCheckInterval), maxCheckInterval)
 }
 
-// checkEligibility runs the majority check and the health check, and updates the agent's eligibility. It discards the
-// outcome if ctx is done.
-func (c *checker) checkEligibility(ctx context.Context) {
-	c.requested.Store(false)
-	var err error
-	if c.takeCensus(c.opts.Cluster.Members()).inMinority || time.Since(c.rosterTime) >= minCheckInterval {
-		err = c.loadRoster(ctx)
+// checkIfDue runs a check or reloads the roster when one is due, and reports whether it did. Only settled and ineligible agents
+// run checks, so that the API load does not grow with the number of agents.
+func (e *Elector) checkIfDue(ctx context.Context, before census, settled, rosterOutdated bool) bool {
+	wasIneligible := e.self.verdict == ineligible
+	if !settled && !wasIneligible {
+		e.self = e.self.next(event{unsettled: true})
+		// Without a new roster, this agent would not notice if unverified members filled the active set.
+		return e.roster.refresh(ctx, &e.opts, rosterOutdated, slowInterval(len(before.members)))
+	}
+	if time.Since(e.self.lastCheck) < e.checkInterval(before.inMinority, rosterOutdated) {
+		return false
 	}
 
-	members := c.opts.Cluster.Members()
-	expected := len(c.roster.Load().Expected)
-	census := c.takeCensus(members)
-	var minBackoff time.Duration
-	if census.inMinority {
-		err = fmt.Errorf(
-			"%w: it sees %d of %d expected agents; check that the gossip port is open for TCP and UDP between all nodes",
-			errMinority, expected-len(census.missing), expected)
-		// Each partition elects its own agents, which all send checks. Wait one second per partition of this size.
-		minBackoff = time.Duration(expected/max(len(members), 1)) * time.Second
-	} else if err == nil {
-		err = c.opts.HealthCheck(ctx)
+	e.recheck.Store(false)
+	var err error
+	if e.roster.takeCensus(e.opts.Cluster.Members()).inMinority || time.Since(e.roster.loadedAt) >= minCheckInterval {
+		err = e.roster.load(ctx, &e.opts)
+	}
+	census := e.roster.takeCensus(e.opts.Cluster.Members())
+	if err == nil && !census.inMinority {
+		err = e.opts.HealthCheck(ctx)
 	}
 	if ctx.Err() != nil {
-		return
+		return false // the outcome says nothing about this agent
 	}
 
-	c.lastCheck = time.Now()
-	if err == nil {
-		if c.err != nil {
-			c.opts.Logger.Info("agent is eligible again")
-		}
-		c.passed, c.err, c.failures = true, nil, 0
-		return
+	e.self = e.self.next(event{time: time.Now(), census: census, err: err})
+	if isIneligible := e.self.verdict == ineligible; isIneligible && !wasIneligible {
+		e.opts.Logger.Warn("agent is ineligible and owns no resources", zap.Error(e.self.reason))
+	} else if wasIneligible && !isIneligible {
+		e.opts.Logger.Info("agent is eligible again")
 	}
-
-	c.failures++
-	if c.err == nil {
-		// An eligible agent tolerates a single failure and any number of 429s, but never being in a minority.
-		if !census.inMinority && (c.failures == 1 || apierrors.IsTooManyRequests(err)) {
-			return
-		}
-		c.opts.Logger.Warn("agent is ineligible and owns no resources", zap.Error(err))
-		if c.lastCheck.Sub(c.lastFailure) >= c.backoff+3*maxCheckInterval {
-			c.backoff = 0
-		}
-	}
-	c.passed, c.err, c.lastFailure = false, err, c.lastCheck
-	c.backoff = min(max(2*c.backoff, minBackoff, retryInterval), slowInterval(max(len(members), expected)))
+	return true
 }

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -55,40 +56,41 @@ func endpointOf(m *gossip.Member) Endpoint {
 	return Endpoint{Node: m.Name, IP: m.Address.Addr().String()}
 }
 
-// missingAgents returns the expected agents that are not among the verified members. inMinority is true if more than half
-// of the expected agents are missing.
-func (r *Roster) missingAgents(members []*gossip.Member) (missing sets.Set[string], inMinority bool) {
-	missing = r.Expected.Clone()
-	for _, m := range r.verify(members) {
-		missing.Delete(m.Name, m.Address.String())
-	}
-	return missing, 2*len(missing) > len(r.Expected)
+// rosterCache holds the last roster that was loaded. Only current is safe for concurrent use.
+type rosterCache struct {
+	current     atomic.Pointer[Roster]
+	loadedAt    time.Time
+	nextRefresh time.Time // zero if refresh has scheduled nothing
+	lastCensus  census
 }
 
 // census is the result of comparing the members with a roster. It must not be modified.
 type census struct {
 	roster            *Roster
 	members, verified []*gossip.Member
-	missing           sets.Set[string]
-	inMinority        bool
+	missing           sets.Set[string] // the expected agents that are not among the verified members
+	inMinority        bool             // more than half of the expected agents are missing
 }
 
 // takeCensus reuses its last result until the members or the roster change. An elected agent needs it several times per
 // second, and it takes milliseconds in a large cluster.
-func (c *checker) takeCensus(members []*gossip.Member) census {
-	roster := c.roster.Load()
+func (c *rosterCache) takeCensus(members []*gossip.Member) census {
+	roster := c.current.Load()
 	if roster != c.lastCensus.roster || !slices.Equal(members, c.lastCensus.members) { // both are immutable
-		c.lastCensus = census{roster: roster, members: members, verified: roster.verify(members)}
-		c.lastCensus.missing, c.lastCensus.inMinority = roster.missingAgents(members)
+		verified, missing := roster.verify(members), roster.Expected.Clone()
+		for _, m := range verified {
+			missing.Delete(m.Name, m.Address.String())
+		}
+		c.lastCensus = census{roster: roster, members: members, verified: verified, missing: missing, inMinority: 2*len(missing) > len(roster.Expected)}
 	}
 	return c.lastCensus
 }
 
-// loadRoster reloads the roster, and warns of unverified members. On error, the previous roster remains.
-func (c *checker) loadRoster(ctx context.Context) error {
-	self, _ := c.opts.Cluster.Member(c.opts.Node)
-	members := c.opts.Cluster.Members()
-	roster, err := c.opts.Roster(ctx)
+// load reloads the roster, and warns of unverified members. On error, the previous roster remains.
+func (c *rosterCache) load(ctx context.Context, opts *Options) error {
+	self, _ := opts.Cluster.Member(opts.Node)
+	members := opts.Cluster.Members()
+	roster, err := opts.Roster(ctx)
 	if err != nil {
 		return err
 	}
@@ -98,17 +100,32 @@ func (c *checker) loadRoster(ctx context.Context) error {
 	if !roster.Endpoints.Has(endpointOf(&self)) {
 		roster.Endpoints = nil
 	}
-	c.roster.Store(&roster)
-	c.rosterTime = time.Now()
+	c.current.Store(&roster)
+	c.loadedAt = time.Now()
 
 	// One line covers all, because after a large scale-down, the EndpointSlices are well ahead of gossip.
 	unverified := slices.DeleteFunc(members, func(m *gossip.Member) bool { return roster.Endpoints.Has(endpointOf(m)) })
 	if roster.Endpoints != nil && len(unverified) > 0 {
-		c.opts.Logger.Warn("member is not an endpoint of the agents' Service and owns no resources; "+
+		opts.Logger.Warn("member is not an endpoint of the agents' Service and owns no resources; "+
 			"that is normal for agents that have just stopped, but if this persists, see docs/tasks/operate.md#replace-a-stolen-gossip-key",
 			zap.String("member", unverified[0].Name), zap.Stringer("address", unverified[0].Address), zap.Int("count", len(unverified)))
 	}
 	return nil
+}
+
+// refresh reloads an outdated roster once per interval, and reports whether it did. The first reload waits for a random time,
+// so that the agents do not all send their requests at once.
+func (c *rosterCache) refresh(ctx context.Context, opts *Options, outdated bool, interval time.Duration) bool {
+	switch now := time.Now(); {
+	case !outdated:
+		c.nextRefresh = time.Time{}
+	case c.nextRefresh.IsZero():
+		c.nextRefresh = now.Add(rand.N(interval))
+	case now.After(c.nextRefresh):
+		c.nextRefresh = now.Add(interval)
+		return c.load(ctx, opts) == nil // a failure is reported by the active agents
+	}
+	return false
 }
 
 // ServiceRoster returns a RosterFunc that reads the EndpointSlices of the agents' Service. members returns the current gossip
