@@ -8,7 +8,6 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"fmt"
-	"math/big"
 	"sync"
 	"time"
 
@@ -85,13 +84,12 @@ func generateSelfSigned(node string) (*tls.Certificate, error) {
 	}
 	now := time.Now()
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(now.UnixNano()),
-		Subject:      pkix.Name{CommonName: "unstale"},
-		DNSNames:     []string{node},
-		NotBefore:    now.Add(-time.Hour),   // allow for clock skew
-		NotAfter:     now.AddDate(10, 0, 0), // clients cannot verify the certificate, so rotation would not help
-		KeyUsage:     x509.KeyUsageDigitalSignature,
-		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		Subject:     pkix.Name{CommonName: "unstale"},
+		DNSNames:    []string{node},
+		NotBefore:   now.Add(-time.Hour),   // allow for clock skew
+		NotAfter:    now.AddDate(10, 0, 0), // clients cannot verify the certificate, so rotation would not help
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	signed, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
