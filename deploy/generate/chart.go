@@ -31,11 +31,10 @@ type chartPreset struct {
 	Groups  []string        `json:"groups,omitempty"`
 	Entries []status.Target `json:"entries,omitempty"`
 	Objects []status.Target `json:"objects,omitempty"`
-	// Tables names the preset's kernel tables. BPF is set if any of them is a BPF map.
+	// Tables names the preset's kernel tables, and Names its entries, objects and tables. BPF is set if any table is a BPF map.
 	Tables []string `json:"tables,omitempty"`
+	Names  []string `json:"names"`
 	BPF    bool     `json:"bpf,omitempty"`
-	// Names lists the entries, objects and tables that the preset stands for in config.enforce.
-	Names []string `json:"names"`
 }
 
 func chartPresets() map[string]chartPreset {

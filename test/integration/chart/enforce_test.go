@@ -127,7 +127,7 @@ func TestEnforceAndPause(t *testing.T) {
 	framework.Equal(t, generations(), installed)
 }
 
-// renderNotes returns the notes for a release with Windows agents, whose config value is the given YAML mapping.
+// renderNotes returns the notes for a release whose config value is the given YAML mapping.
 func renderNotes(t *testing.T, fields string) (string, error) {
 	t.Helper()
 	// "helm template" omits the notes, so a copy of the chart gets a template that includes them.
@@ -137,7 +137,7 @@ func renderNotes(t *testing.T, fields string) (string, error) {
 	}
 	writeFile(t, filepath.Join(dir, "templates/notes.yaml"), `notes: {{ include "unstale/templates/NOTES.txt" . | toJson }}`)
 	values := filepath.Join(dir, "test-values.yaml")
-	writeFile(t, values, "{windows: {enabled: true}, config: {"+fields+"}}")
+	writeFile(t, values, "{config: {"+fields+"}}")
 	out, err := output(Helm(t), "template", "unstale", dir, "--kube-version", "1.37.0", "--values", values, "--show-only", "templates/notes.yaml")
 	if err != nil {
 		return "", err
