@@ -142,13 +142,13 @@ var agentMutants = []mutant{
 
 	// The SweepReport and shutdown cleanup.
 	{"Ready waits for the agents that follow the first", simulation, "TestBlockedGossipPortIsNeverHealthy/two,_one_late",
-		"agent/election/elector.go", "wait := startupSpread", "wait := 0 * startupSpread"},
+		"agent/election/absences.go", "wait := startupSpread", "wait := 0 * startupSpread"},
 	{"Ready waits for pods that are starting", simulation, "TestBlockedGossipPortIsNeverHealthy/two_that_serve_late",
-		"agent/election/elector.go", "wait = unreachableAfter", "_ = wait"},
+		"agent/election/absences.go", "wait = unreachableAfter", "_ = wait"},
 	{"Ready waits for every expected agent", simulation, "TestBlockedAgentIsNeverHealthy",
-		"agent/election/elector.go", "state.AwaitsAgents = true", ""},
+		"agent/election/absences.go", "state.AwaitsAgents = true", ""},
 	{"Ready ends at once if no other agent was ever reached", simulation, "TestBlockedAgentsJoinHealthyAgent/1",
-		"agent/election/elector.go", "isolated || now.Sub", "now.Sub"},
+		"agent/election/absences.go", "isolated || now.Sub", "now.Sub"},
 	{"Ready ends at once if its reporter is in a minority", simulation, "TestBlockedAgentsJoinHealthyAgent/3",
 		"agent/report/role.go", "state.Minority && s.Reporter == node", "false"},
 	{"a minority waits before it drops rows", simulation, "TestMinorityWaitsBeforeDroppingRows",
