@@ -123,16 +123,25 @@ func (e *Elector) waitForState(ctx context.Context, condition func(*State) bool)
 // during shutdown.
 func (e *Elector) Ranking() (active, others []string) {
 	members := e.VerifiedMembers()
-	active, _ = elect(members, activeSetSize, time.Now().Add(-e.minAge()))
+	cutoff := time.Now().Add(-e.minAge())
+	active, _ = elect(members, activeSetSize, cutoff)
 
-	byEligibility := map[bool][]string{}
+	var eligible, ineligible []string
 	for _, m := range members {
-		if !slices.Contains(active, m.Name) {
-			byEligibility[m.Eligible] = append(byEligibility[m.Eligible], m.Name)
+		switch {
+		case slices.Contains(active, m.Name):
+			continue
+		case m.Eligible:
+			eligible = append(eligible, m.Name)
+		default:
+			ineligible = append(ineligible, m.Name)
 		}
 	}
-	rank := func(names []string) []string { return gossip.Rank(names, activeSetKey, len(names)) }
-	return active, slices.Concat(rank(byEligibility[true]), rank(byEligibility[false]))
+	others = slices.Concat(
+		gossip.Rank(eligible, activeSetKey, len(eligible)),
+		gossip.Rank(ineligible, activeSetKey, len(ineligible)),
+	)
+	return active, others
 }
 
 // VerifiedMembers returns the members that are agent pods according to the last roster.

@@ -81,8 +81,9 @@ func (e eligibility) next(ev event) eligibility {
 	e.lastCheck = ev.time
 	e.failures++
 	if e.verdict != ineligible {
+		// An eligible agent tolerates a single failure and any number of 429s, but never being in a minority.
 		if !ev.census.inMinority && (e.failures == 1 || apierrors.IsTooManyRequests(ev.err)) {
-			return e // tolerated
+			return e
 		}
 		if ev.time.Sub(e.lastFailure) >= e.backoff+3*maxCheckInterval {
 			e.backoff = 0

@@ -218,7 +218,7 @@ var agentMutants = []mutant{
 	{"a lost response counts once", simulation, "TestLostResponseCountsOnce",
 		"status/kube/sweepreport.go", "patch == nil && err == nil", "patch == nil && err != nil"},
 	{"shutdown falls back to recently started agents", simulation, "TestShutdownAmongRecentlyStartedAgents",
-		"agent/election/elector.go", "slices.Concat(rank(byEligibility[true]), rank(byEligibility[false]))", "rank(nil)"},
+		"agent/election/elector.go", "return active, others", "return active, nil"},
 	{"shutdown skips unverified members", simulation, "TestUnverifiedMembersOwnNothing",
 		"agent/election/elector.go", "e.roster.current.Load().verify(e.opts.Cluster.Members())", "e.opts.Cluster.Members()"},
 	{"a duplicate agent clears nothing", simulation, "TestDuplicateAgentClearsNothing",
