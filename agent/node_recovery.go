@@ -8,7 +8,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/gossip"
@@ -17,12 +16,6 @@ import (
 
 // recoveryDelay postpones a new pruner's first sweep, in case it has just started and does not see all members yet.
 const recoveryDelay = 10 * time.Second
-
-// runRecoveryWhilePruner runs node recovery whenever this agent is the elected pruner, until ctx is done.
-func (a *Agent) runRecoveryWhilePruner(ctx context.Context, cfg *appliedConfig) {
-	isPruner := func(state *election.State) bool { return state.IsPruner }
-	a.elector.RunWhile(ctx, isPruner, func(ctx context.Context) { a.runRecovery(ctx, cfg) })
-}
 
 // runRecovery runs for one term. A new pruner inherits only status.recovery in the SweepReport, and no observations.
 func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig) {

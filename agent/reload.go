@@ -98,7 +98,10 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 			a.elector.RunWhile(ctx, watchesNodes, func(ctx context.Context) { a.runController(ctx, cfg) })
 		})
 		if cfg.NodeRecovery != nil && a.opts.Role == gossip.RolePruner {
-			components.start(func(ctx context.Context) { a.runRecoveryWhilePruner(ctx, cfg) })
+			components.start(func(ctx context.Context) {
+				isPruner := func(state *election.State) bool { return state.IsPruner }
+				a.elector.RunWhile(ctx, isPruner, func(ctx context.Context) { a.runRecovery(ctx, cfg) })
+			})
 		}
 
 		next = configReloader.waitForChange(ctx, next)

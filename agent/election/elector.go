@@ -109,11 +109,7 @@ func (e *Elector) RunWhile(ctx context.Context, condition func(*State) bool, run
 
 func (e *Elector) waitForState(ctx context.Context, condition func(*State) bool) {
 	state, changed := e.Watch()
-	for ctx.Err() == nil && !condition(state) {
-		select {
-		case <-ctx.Done():
-		case <-changed:
-		}
+	for !condition(state) && sleep.UntilWoken(ctx, changed) == nil {
 		state, changed = e.Watch()
 	}
 }

@@ -51,12 +51,7 @@ func (e *removalEvents) count(reports []scrub.TargetReport) {
 
 // run reports a removal at once, unless there was an Event within eventInterval.
 func (e *removalEvents) run(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-e.counted:
-		}
+	for sleep.UntilWoken(ctx, e.counted) == nil {
 		if e.flush() && sleep.For(ctx, eventInterval) != nil {
 			return
 		}

@@ -21,6 +21,14 @@ import (
 // PruneInterval is how often all tombstones are compared with the kernel.
 const PruneInterval = time.Minute
 
+// Cluster queries the API server, without a cache. Its methods fail if the pod no longer exists, and may be called concurrently.
+type Cluster interface {
+	// GetPod reads a pod without truncating its identity.
+	GetPod(context.Context, podip.PodRef) (podip.Pod, error)
+	// ListPoliciesForPod returns the names of the NetworkPolicies that select the pod.
+	ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error)
+}
+
 // Options configures a Restorer.
 type Options struct {
 	// Sets is used instead of the tables of the targets, because a tombstone can outlive its target.
@@ -284,7 +292,11 @@ func (r *Restorer) restoreMembers(ctx context.Context, tombstones []Tombstone) b
 	if len(tombstones) == 0 {
 		return true
 	}
-	errorsByID := r.tombstones.restore(context.WithoutCancel(ctx), tombstoneIDs(tombstones))
+	var ids []string
+	for _, t := range tombstones {
+		ids = append(ids, t.ID())
+	}
+	errorsByID := r.tombstones.restore(context.WithoutCancel(ctx), ids)
 	allRestored := true
 	for _, t := range tombstones {
 		err, attempted := errorsByID[t.ID()]

@@ -212,11 +212,3 @@ func tombstoneEntries(tombstones []Tombstone) []dataplane.Entry {
 	}
 	return entries
 }
-
-func tombstoneIDs(tombstones []Tombstone) []string {
-	ids := make([]string, len(tombstones))
-	for i := range tombstones {
-		ids[i] = tombstones[i].ID()
-	}
-	return ids
-}

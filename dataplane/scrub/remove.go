@@ -42,14 +42,6 @@ func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findin
 	}
 }
 
-// undoRemovals restores entries that removeBatch has just removed.
-func (s *Scrubber) undoRemovals(ctx context.Context, t *Target, findings []*Finding) error {
-	if t.needsRestorer() {
-		return s.Restorer.Undo(ctx, findingEntries(findings))
-	}
-	return t.Table.Restore(ctx, findingEntries(findings))
-}
-
 func findingEntries(findings []*Finding) []dataplane.Entry {
 	entries := make([]dataplane.Entry, len(findings))
 	for i, f := range findings {
@@ -186,7 +178,11 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
 		return
 	}
 
-	err := s.undoRemovals(context.WithoutCancel(ctx), t, toRestore) // verifyTimeout covers only the queries
+	restore := t.Table.Restore
+	if t.needsRestorer() {
+		restore = s.Restorer.Undo
+	}
+	err := restore(context.WithoutCancel(ctx), findingEntries(toRestore)) // verifyTimeout covers only the queries
 	for _, f := range reverted {
 		switch {
 		case err == nil:

@@ -228,13 +228,8 @@ func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 const saveInterval = 200 * time.Millisecond
 
 func (s *Scrubber) runJournalWriter(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-s.saveNeeded:
-			s.saveJournal()
-		}
+	for sleep.UntilWoken(ctx, s.saveNeeded) == nil {
+		s.saveJournal()
 		_ = sleep.For(ctx, saveInterval)
 	}
 }

@@ -16,6 +16,16 @@ func For(ctx context.Context, d time.Duration) error {
 	}
 }
 
+// UntilWoken waits for a signal on c. It returns the context's error if ctx is done first.
+func UntilWoken(ctx context.Context, c <-chan struct{}) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-c:
+		return nil
+	}
+}
+
 // Wake signals c, which must have capacity 1, without blocking. If a signal is already pending, the two are coalesced.
 func Wake(c chan<- struct{}) {
 	select {

@@ -215,12 +215,7 @@ func (h *History) Run(ctx context.Context) {
 	wg.Go(func() { h.runPruner(ctx) })
 
 	lastErr := ""
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-h.added:
-		}
+	for sleep.UntilWoken(ctx, h.added) == nil {
 		full := h.full
 		if err := h.flush(ctx); err == nil {
 			lastErr = ""

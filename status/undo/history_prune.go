@@ -64,12 +64,7 @@ type storedRemoval struct {
 
 // runPruner prunes the history after each signal on h.saved, but at most once a minute.
 func (h *History) runPruner(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-h.saved:
-		}
+	for sleep.UntilWoken(ctx, h.saved) == nil {
 		if err := h.prune(ctx); err != nil && ctx.Err() == nil {
 			h.opts.Logger.Warn("failed to prune the history; cleanup is not affected", zap.Error(explainHistoryError(err)))
 		}
