@@ -94,7 +94,6 @@ func (e eligibility) next(ev event) eligibility {
 	return e
 }
 
-// checkInterval returns the time from the last check to the next.
 func (e *Elector) checkInterval(inMinority, rosterOutdated bool) time.Duration {
 	regainedMajority := errors.Is(e.self.reason, errMinority) && !inMinority
 	switch {

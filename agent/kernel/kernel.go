@@ -244,7 +244,6 @@ func (c *Cleaner) newReservationCollector(client *cri.Client) *hostlocal.Collect
 	}
 }
 
-// collectBackends removes connections to dead Service backends until ctx is canceled.
 func (c *Cleaner) collectBackends(ctx context.Context, table *conntrack.Table, pods cache.SharedInformer) {
 	collector := backend.Collector{
 		Index:       c.pods.slices.index,

@@ -47,7 +47,6 @@ func Rules(o *Options) []kube.Rule {
 	return rules
 }
 
-// writeVerbs returns the verbs for Nodes that enforcing the policy needs.
 func (p *Policy) writeVerbs() []string {
 	verbs := []string{"patch"} // needed to remove the taint even if tainting is disabled
 	if p.PruneAfter > 0 {

@@ -36,7 +36,6 @@ func (in *syncInput) heartbeatNow(s *v1alpha1.SweepReportStatus) time.Time {
 	return in.now.Nearest(s.LastHeartbeatTime.Time)
 }
 
-// timestampOf converts a local time for the report.
 func (in *syncInput) timestampOf(local time.Time) metav1.Time {
 	return metav1.NewTime(in.timestamp.Add(local.Sub(in.now.Local)))
 }

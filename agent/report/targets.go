@@ -177,7 +177,6 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 	}
 }
 
-// sumTotals derives the top-level counts and mode.
 func sumTotals(s *v1alpha1.SweepReportStatus) {
 	sum := v1alpha1.Result{Mode: status.Report}
 	s.Removed = 0

@@ -144,7 +144,6 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 	return group.Wait()
 }
 
-// timeoutFor returns how long to wait for one owner.
 func timeoutFor(target string) time.Duration {
 	if target == reportTarget {
 		return ownerTimeout

@@ -94,7 +94,6 @@ func newObservation(index *Index, previous map[string]silence, gracePeriod time.
 // discard forgets what was observed, after a failure. All silences then start again, and any backend may have connections.
 func (o *observation) discard() { *o = observation{endedAt: o.endedAt, took: o.took} }
 
-// isOutdated reports whether it is time for the next observation.
 func (o *observation) isOutdated(index *Index, now time.Time) bool {
 	age := now.Sub(o.endedAt)
 	switch {

@@ -54,7 +54,6 @@ func (x *Index) noteWithdrawalsLocked(old, current Slice, now time.Time) {
 	}
 }
 
-// withdrawnSince reports whether any backend may have been withdrawn at or after the given time.
 func (x *Index) withdrawnSince(t time.Time) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()

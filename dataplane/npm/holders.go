@@ -28,7 +28,6 @@ func holdersByIP(pods []podip.Pod) holders {
 	return byIP
 }
 
-// findMember returns a holder of the tombstone's IP that belongs in its set, or nil.
 func (h holders) findMember(t *Tombstone, cache *membershipCache) *podip.Pod {
 	entry := t.Entry()
 	for _, pod := range h[t.IP] {

@@ -23,7 +23,6 @@ type membershipCache struct {
 	members map[*podip.Identity]map[setMember]bool
 }
 
-// newMembershipCache returns a cache that is limited to the sets of the given tombstones.
 func newMembershipCache(tombstones []Tombstone) *membershipCache {
 	c := &membershipCache{Sets: map[string]bool{}}
 	for _, t := range tombstones {

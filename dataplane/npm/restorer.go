@@ -135,7 +135,6 @@ func (r *Restorer) pruneBatches(ctx context.Context, batches ...[]string) {
 	sleep.Wake(r.restoreNeeded)
 }
 
-// runTombstoneMaintenance periodically drops obsolete tombstones and checks for new sandboxes, until ctx is canceled.
 func (r *Restorer) runTombstoneMaintenance(ctx context.Context) {
 	var pruneAt time.Time
 	for sleep.For(ctx, r.hooks.RetryInterval) == nil {

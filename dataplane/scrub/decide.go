@@ -138,7 +138,6 @@ func Precheck(e Evidence) (verdict.Decision, bool) {
 	return verdict.Decision{}, false
 }
 
-// anyClaim returns the claim on this node, or else the one on another node, or nil.
 func (e *Evidence) anyClaim() *Claim { return cmp.Or(e.Claim, e.RemoteClaim) }
 
 // needsRuntime reports whether the container runtime must confirm the release. A kubelet can report a lost sandbox that

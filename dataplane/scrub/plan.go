@@ -119,7 +119,6 @@ func (p *planner) planTarget(ctx context.Context, target Target) TargetReport {
 	return report.TargetReport
 }
 
-// readMatchesFirst visits the entries that match the filter, and then the others.
 func readMatchesFirst(ctx context.Context, table dataplane.Table, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	// Hashes take far less memory than keys. A collision would only hide an entry that is kept.
 	seed, matches := maphash.MakeSeed(), map[uint64]bool{}

@@ -159,7 +159,6 @@ func (s *Scrubber) noteRemovals(t *Target, findings []*Finding, live *liveState)
 	}
 }
 
-// mayPutBack reports whether removed entries of ip may still be put back.
 func (s *Scrubber) mayPutBack(ip netip.Addr) bool {
 	return slices.ContainsFunc(s.removals, func(r *removal) bool { return r.ip == ip })
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/unstale/unstale/internal/sleep"
 )
 
-// restorerHooks returns what the Restorer needs from the Scrubber.
 func (s *Scrubber) restorerHooks() writer.Hooks {
 	hooks := writer.Hooks{
 		Journal:       s.Journal,
@@ -63,7 +62,6 @@ func (s *Scrubber) reportRestore(r writer.Restoration) {
 	}
 }
 
-// scheduledReleasesLocked returns the releases of pods, followed by the revocations.
 func (s *Scrubber) scheduledReleasesLocked(revocations writer.Revocations) []*podip.Release {
 	return slices.AppendSeq(s.tracker.Releases(), maps.Values(revocations))
 }

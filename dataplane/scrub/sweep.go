@@ -55,7 +55,6 @@ func (sw *sweep) removableAt(ip netip.Addr) (at time.Time) {
 	return at
 }
 
-// readTables appends one tableScan per target to sw.tables.
 func (sw *sweep) readTables(ctx context.Context, targets []Target, filter *dataplane.IPFilter) {
 	for _, target := range targets {
 		var entries []dataplane.Entry

@@ -54,7 +54,6 @@ func parseTypes(packages []string) (goTypes, error) {
 // nested below the field that has its type.
 var sectionTypes = []string{"config.Config", "status.Target", "config.Resource", "config.Kernel", "config.NodeRecovery"}
 
-// describeConfig returns the sections of the configuration reference.
 func (types goTypes) describeConfig() (string, error) {
 	var text strings.Builder
 	written := map[ast.Expr]bool{}

@@ -161,7 +161,6 @@ func configSchema() schema {
 	return cfg
 }
 
-// strictObject returns the schema of an object that allows only the given properties.
 func strictObject(properties schema) schema {
 	return schema{"type": "object", "additionalProperties": false, "properties": properties}
 }

@@ -185,7 +185,6 @@ func (r *Resource) IsDeletedBy(paths []EntryPath, entries []Entry) bool {
 	return r.Terminating() && len(removed) > 0 && len(removed) == len(r.finalizers)
 }
 
-// finalizerIndexes returns the indexes in metadata.finalizers of those entries that are finalizers.
 func finalizerIndexes(paths []EntryPath, entries []Entry) sets.Set[int] {
 	indexes := sets.New[int]()
 	for _, e := range entries {

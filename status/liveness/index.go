@@ -141,7 +141,6 @@ func best(records []*record) *record {
 	return latest
 }
 
-// namedByIP reports whether the name of every live record is an IP address.
 func (x *index) namedByIP() bool {
 	for name, r := range x.records {
 		if r.live && !isIP(name) {

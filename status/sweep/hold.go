@@ -42,7 +42,6 @@ func exceedsMaxStale(target *status.Target, gone, live int) bool {
 	return gone >= minHeld && gone*100 > target.MaxStale*(gone+live)
 }
 
-// countForMaxStale adds an item to the counts that maxStale compares.
 func (s *snapshot) countForMaxStale(it *item, target *status.Target) {
 	switch {
 	case it.observation.Exists():
