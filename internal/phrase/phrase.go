@@ -1,4 +1,4 @@
-// Package phrase words the lists in messages.
+// Package phrase words the lists and counts in messages.
 package phrase
 
 import (
@@ -12,4 +12,16 @@ func List(items []string, limit int) string {
 		return strings.Join(items, ", ")
 	}
 	return fmt.Sprintf("%s and %d more", strings.Join(items[:limit], ", "), len(items)-limit)
+}
+
+// Count returns a number followed by a noun, such as "1 entry", "2 entries" or "0 objects". The plural replaces a final
+// "ry" with "ries", and otherwise appends "s".
+func Count(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	if stem, ok := strings.CutSuffix(noun, "ry"); ok {
+		return fmt.Sprintf("%d %sries", n, stem)
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
 }

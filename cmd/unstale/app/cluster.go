@@ -16,6 +16,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
@@ -224,7 +225,7 @@ func incompleteError(problems []string) error {
 	}
 	const maxListed = 3
 	if len(problems) > maxListed {
-		problems = append(problems[:maxListed], "and "+printer.Count(len(problems)-maxListed, "more problem"))
+		problems = append(problems[:maxListed], "and "+phrase.Count(len(problems)-maxListed, "more problem"))
 	}
 	return fmt.Errorf("the result is incomplete: %s", strings.Join(problems, ", "))
 }

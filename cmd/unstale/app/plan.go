@@ -16,6 +16,7 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/sweep"
@@ -170,7 +171,7 @@ func (c *cluster) explainSkippedLocks(reports []status.TargetReport) (hints []pr
 		}
 		who := holders[0]
 		if len(holders) > 1 {
-			who += " and " + printer.Count(len(holders)-1, "more node")
+			who += " and " + phrase.Count(len(holders)-1, "more node")
 		}
 		if reports[i].Stale > 0 {
 			c.addWarning(fmt.Errorf("a sweep skips %s for %s unless you pass that target, whose grace period is %s", argumentFor(target), who, target.GracePeriod))

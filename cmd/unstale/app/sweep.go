@@ -10,6 +10,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/sweep"
 )
@@ -138,7 +139,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 		err = cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))
 	}
 	if n := len(plan.OverLimit); n > 0 && plan.SkipOverLimit {
-		err = errors.Join(err, fmt.Errorf("skipped %s because of maxStale; if the nodes were deleted on purpose, pass --max-stale=100%%", printer.Count(n, "resource")))
+		err = errors.Join(err, fmt.Errorf("skipped %s because of maxStale; if the nodes were deleted on purpose, pass --max-stale=100%%", phrase.Count(n, "resource")))
 	}
 	return err
 }

@@ -173,10 +173,10 @@ func (f *recordFilter) selects(record *status.UndoRecord) bool {
 func (f *recordFilter) describeLeftOut() (warnings []string) {
 	if f.outsideNamespace > 0 {
 		warnings = append(warnings, fmt.Sprintf("left out %s outside the namespace %s; to include all namespaces, pass -A",
-			printer.Count(f.outsideNamespace, "record"), f.namespace))
+			phrase.Count(f.outsideNamespace, "record"), f.namespace))
 	}
 	if f.ofOtherNodes > 0 {
-		warnings = append(warnings, fmt.Sprintf("left out %s of other nodes, because of --node", printer.Count(f.ofOtherNodes, "record")))
+		warnings = append(warnings, fmt.Sprintf("left out %s of other nodes, because of --node", phrase.Count(f.ofOtherNodes, "record")))
 	}
 	return warnings
 }
@@ -255,7 +255,7 @@ func (o *undoOptions) readFile(cmd *cobra.Command, name string, selects func(*st
 	input := &undoInput{name: name, problems: file.Problems}
 	if file.ForeignLines > 0 {
 		input.warnings = append(input.warnings, fmt.Sprintf("ignored %s that no agent has logged, beginning with line %d",
-			printer.Count(file.ForeignLines, "line"), file.FirstForeignLine))
+			phrase.Count(file.ForeignLines, "line"), file.FirstForeignLine))
 	}
 	if len(file.Records) == 0 && file.Problems.Count == 0 {
 		input.warnings = append(input.warnings,
@@ -304,7 +304,7 @@ func (o *undoOptions) readHistory(
 	}
 	if history.Unconfirmed > 0 {
 		input.warnings = append(input.warnings, fmt.Sprintf(`left out %s to delete an object or change a Node; "kubectl get removals" lists those as Unconfirmed`,
-			printer.Count(history.Unconfirmed, "attempt")))
+			phrase.Count(history.Unconfirmed, "attempt")))
 	}
 
 	// If there is nothing to restore, and --namespace does not explain that, say where else the removal may be recorded.
@@ -361,10 +361,10 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, revie
 		}
 	}
 	if failed := plan.Count(undo.Failed) + plan.Skipped + problems; failed > 0 {
-		return fmt.Errorf("%s cannot be undone", printer.Count(failed, "removal"))
+		return fmt.Errorf("%s cannot be undone", phrase.Count(failed, "removal"))
 	}
 	if review.Withheld > 0 {
-		return fmt.Errorf("left out %s", printer.Count(review.Withheld, "deleted object"))
+		return fmt.Errorf("left out %s", phrase.Count(review.Withheld, "deleted object"))
 	}
 	return missingErr
 }

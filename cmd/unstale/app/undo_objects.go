@@ -30,7 +30,7 @@ func (o *undoOptions) reviewObjects(cmd *cobra.Command, plan *undo.Plan, result 
 	for _, record := range records {
 		names = append(names, printer.DescribeObject(record.Object))
 	}
-	count := printer.Count(len(records), "object")
+	count := phrase.Count(len(records), "object")
 
 	isPrompted := !o.yes && len(records) <= maxPromptedObjects
 	if o.createObjects && (isPrompted || o.isDryRun()) {

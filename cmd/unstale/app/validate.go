@@ -10,6 +10,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/internal/textfile"
 )
 
@@ -42,7 +43,7 @@ The exit code is 2 if the file is invalid.`,
 				if output.IsStructured() {
 					err = printer.Structured(cmd.OutOrStdout(), output, cfg.Config)
 				} else {
-					targetCount := printer.Count(len(cfg.TargetNames()), "target")
+					targetCount := phrase.Count(len(cfg.TargetNames()), "target")
 					_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s is valid: %s, configuration %s\n", cfg.name, targetCount, cfg.Hash())
 				}
 				if err != nil {

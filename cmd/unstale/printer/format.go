@@ -130,27 +130,15 @@ func Quote(s string) string {
 	return s
 }
 
-// Count returns a number followed by a noun, such as "1 entry", "2 entries" or "0 objects". The plural replaces a final
-// "ry" with "ries", and otherwise appends "s".
-func Count(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	if stem, ok := strings.CutSuffix(noun, "ry"); ok {
-		return fmt.Sprintf("%d %sries", n, stem)
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
-}
-
 // Describe returns a text such as "3 entries", "1 object" or "3 entries and 1 object".
 func Describe(t status.Tally) string {
 	switch {
 	case t.Objects == 0:
-		return Count(t.Entries, "entry")
+		return phrase.Count(t.Entries, "entry")
 	case t.Entries == 0:
-		return Count(t.Objects, "object")
+		return phrase.Count(t.Objects, "object")
 	}
-	return Count(t.Entries, "entry") + " and " + Count(t.Objects, "object")
+	return phrase.Count(t.Entries, "entry") + " and " + phrase.Count(t.Objects, "object")
 }
 
 // maxSimilarLines is the number of similar lines above which only the first is shown, and the others are counted.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 )
@@ -124,11 +125,11 @@ func describeResource(row []item) (text string, counted bool) {
 	case kind == status.KindObjects:
 		return first.target.Resource.String() + " " + name, false // a kind such as Node would be ambiguous
 	case kind == status.KindEntries && counted:
-		return fmt.Sprintf("%s in %d %s", Count(entries, noun), len(resources), first.target.Resource), true
+		return fmt.Sprintf("%s in %d %s", phrase.Count(entries, noun), len(resources), first.target.Resource), true
 	case kind == status.KindEntries:
-		return fmt.Sprintf("%s in %s %s", Count(entries, noun), cmp.Or(first.resource.Type.Kind, first.target.Target), name), false
+		return fmt.Sprintf("%s in %s %s", phrase.Count(entries, noun), cmp.Or(first.resource.Type.Kind, first.target.Target), name), false
 	case len(row) > 1:
-		return Count(entries, noun) + " in " + first.target.Target, true
+		return phrase.Count(entries, noun) + " in " + first.target.Target, true
 	}
 	return name + ": " + first.Path, false
 }
@@ -179,7 +180,7 @@ func writeItems(out *Buffer, items []item, combine bool) {
 		keys := quotedKeys(row)
 		node := keys[0]
 		if len(keys) > 1 {
-			node = Count(len(keys), keyNoun) + notes.add(strings.Join(keys, " "), cmp.Or(out.Width, screenWidth))
+			node = phrase.Count(len(keys), keyNoun) + notes.add(strings.Join(keys, " "), cmp.Or(out.Width, screenWidth))
 		}
 		table = append(table, itemCells{node: node, action: verdictOf(&row[0].Finding)})
 	}

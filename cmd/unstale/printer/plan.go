@@ -13,6 +13,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/sweep"
 )
@@ -170,7 +171,7 @@ func summarize(targets []status.TargetReport, hasGuesses bool) string {
 
 	var text string
 	if len(nodes) > 0 {
-		text = Count(len(nodes), "deleted node") + ": " + list([]int{entries, objects}, Count(entries, "entry"), Count(objects, "object")) + ". "
+		text = phrase.Count(len(nodes), "deleted node") + ": " + list([]int{entries, objects}, phrase.Count(entries, "entry"), phrase.Count(objects, "object")) + ". "
 	}
 	if others > 0 {
 		text += fmt.Sprintf("Stale: %d. ", others)

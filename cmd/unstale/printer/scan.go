@@ -42,7 +42,7 @@ type Scan struct {
 
 // WriteText writes a row for each node that needs attention, followed by the guesses and by what was checked.
 func (s *Scan) WriteText(out *Buffer) {
-	s.writeContextLines(out, " ("+Count(s.ExistingNodes, "node")+")")
+	s.writeContextLines(out, " ("+phrase.Count(s.ExistingNodes, "node")+")")
 
 	nodes := slices.DeleteFunc(slices.Clone(s.Nodes), func(n *scan.Node) bool { return !s.Wide && !n.NeedsAttention() })
 	footer := &Buffer{Width: out.Width}
@@ -53,7 +53,7 @@ func (s *Scan) WriteText(out *Buffer) {
 	s.writeGuesses(footer)
 	s.writeHungDeletions(footer)
 	s.writeWarnings(footer)
-	switch checked := Count(len(s.Checked), "resource type"); {
+	switch checked := phrase.Count(len(s.Checked), "resource type"); {
 	case len(nodes)+len(s.BrieflyNotReady)+len(s.PossiblyStale)+len(s.HungDeletions)+len(s.NotChecked) > 0 || len(s.Checked) == 0:
 		writeCoverage(footer, s.Result, s.Wide)
 	case s.Namespace+s.LabelSelector != "": // a mistyped selector matches nothing
@@ -81,9 +81,9 @@ func (s *Scan) WriteText(out *Buffer) {
 				}
 			}
 			if left, total := describeLeftovers(rest...); total > 0 {
-				out.Printf("%s left %s.\n", Count(len(rest), noun), left)
+				out.Printf("%s left %s.\n", phrase.Count(len(rest), noun), left)
 			} else {
-				out.Printf("%s.\n", Count(len(rest), noun))
+				out.Printf("%s.\n", phrase.Count(len(rest), noun))
 			}
 		}
 		out.Printf("\n")
@@ -299,7 +299,7 @@ func describeLeftovers(nodes ...*scan.Node) (string, int) {
 	total := 0
 	for _, noun := range []string{"pod", "attachment", "volume", "claim", "entry", "object", "finalizer"} {
 		if counts[noun] > 0 {
-			parts = append(parts, Count(counts[noun], noun))
+			parts = append(parts, phrase.Count(counts[noun], noun))
 			total += counts[noun]
 		}
 	}
@@ -336,7 +336,7 @@ func (s *Scan) writeGuesses(out *Buffer) {
 	const maxListed = 3
 	var parts []string
 	for _, resource := range resources {
-		parts = append(parts, fmt.Sprintf("%s (%s)", resource, Count(len(names[resource]), "name")))
+		parts = append(parts, fmt.Sprintf("%s (%s)", resource, phrase.Count(len(names[resource]), "name")))
 	}
 	out.fill("", heading+" "+phrase.List(parts, maxListed), out.Width)
 }
@@ -352,7 +352,7 @@ func writeCoverage(out *Buffer, result *scan.Result, details bool) {
 			out.fill("", fmt.Sprintf("Not checked (%s): %s", reason, strings.Join(byReason[reason], ", ")), out.Width)
 		}
 	}
-	out.Printf("Checked %s", Count(len(result.Checked), "resource type"))
+	out.Printf("Checked %s", phrase.Count(len(result.Checked), "resource type"))
 	if len(result.NotChecked) > 0 {
 		out.Printf("; %d could not be read", len(result.NotChecked))
 	}

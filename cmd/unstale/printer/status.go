@@ -14,6 +14,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/diagnosis/advice"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 )
 
@@ -164,7 +165,7 @@ func (s *Status) WriteText(out *Buffer) {
 		out.Printf("No targets are configured. Add presets to config.presets in the chart's values.\n")
 	}
 	if n := len(absentPresets.Difference(presentPresets)); n > 0 {
-		notInstalled = slices.Insert(notInstalled, 0, Count(n, "preset"))
+		notInstalled = slices.Insert(notInstalled, 0, phrase.Count(n, "preset"))
 	}
 	if len(rows) > 1 && len(messages)+len(notInstalled) > 0 {
 		out.Printf("\n")

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 )
 
@@ -67,13 +68,13 @@ func (s *Sweep) WriteText(out *Buffer) {
 	writeMessages(out, withNews, true)
 	approved := fmt.Sprint(s.Approved, " approved entries and objects")
 	if s.ApprovedKinds.Objects == 0 {
-		approved = Count(s.Approved, "approved entry")
+		approved = phrase.Count(s.Approved, "approved entry")
 	} else if s.ApprovedKinds.Entries == 0 {
-		approved = Count(s.Approved, "approved object")
+		approved = phrase.Count(s.Approved, "approved object")
 	}
 	out.Printf("Removed %d of %s in context %s.\n", s.Removed, approved, s.Context)
 	if s.Unrestorable > 0 {
-		out.Printf("%s cannot be restored, because the deletion of a resource cannot be undone.\n", Count(s.Unrestorable, "entry"))
+		out.Printf("%s cannot be restored, because the deletion of a resource cannot be undone.\n", phrase.Count(s.Unrestorable, "entry"))
 	}
 	writeHints(out, s.Hints)
 }

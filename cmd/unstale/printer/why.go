@@ -17,6 +17,7 @@ import (
 	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/stuck"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 )
 
@@ -59,7 +60,7 @@ func (w *Why) WriteText(out *Buffer) {
 	if !urgent {
 		w.writeLeftovers(out, node, false)
 	} else if count := countReferences(node); count > 0 {
-		out.Printf("Its name is also in %s. For details, use -o wide.\n", Count(count, "object"))
+		out.Printf("Its name is also in %s. For details, use -o wide.\n", phrase.Count(count, "object"))
 	}
 	for _, warning := range w.Warnings {
 		out.fill("Warning: ", warning, out.Width)
