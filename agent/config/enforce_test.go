@@ -92,7 +92,7 @@ func TestEnforceMistakes(t *testing.T) {
 		assertSingleError(t, body, want)
 	}
 
-	_, err := Parse([]byte(header + "enforce: [typo]\npresets: [" + strings.Join(presetNames(), ", ") + "]"))
+	_, err := Parse([]byte(header + "enforce: [typo]\npresets: [" + strings.Join(PresetNames(), ", ") + "]"))
 	if err == nil || strings.HasSuffix(err.Error(), "...") {
 		t.Errorf("got the error %v, want one with the complete list of names", err)
 	}

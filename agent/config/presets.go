@@ -58,15 +58,15 @@ func (p *Preset) TargetNames() []string { return namesOf(p.Entries, p.Objects) }
 // Presets returns all presets, sorted by name. The caller may modify the result.
 func Presets() []Preset {
 	var presets []Preset
-	for _, name := range presetNames() {
+	for _, name := range PresetNames() {
 		preset, _ := loadPreset(name) // every listed preset exists
 		presets = append(presets, preset)
 	}
 	return presets
 }
 
-// presetNames returns the sorted names of all presets.
-func presetNames() []string {
+// PresetNames returns the sorted names of all presets.
+func PresetNames() []string {
 	files, err := presetFiles.ReadDir("presets")
 	if err != nil {
 		panic(fmt.Sprintf("list embedded presets: %v", err))
@@ -123,7 +123,7 @@ func addPresets(cfg *Config) field.ErrorList {
 		}
 		preset, ok := loadPreset(name)
 		if !ok {
-			allErrs = append(allErrs, field.NotSupported(fldPath, name, presetNames()))
+			allErrs = append(allErrs, field.NotSupported(fldPath, name, PresetNames()))
 			continue
 		}
 		cfg.presetTargets[name] = append(preset.TargetNames(), preset.Kernel.IPSetAndMapNames()...)

@@ -277,7 +277,7 @@ func TestPresetsAgreeOnSharedNames(t *testing.T) {
 			}
 		}
 	}
-	all := mustParse(t, "presets: ["+strings.Join(presetNames(), ",")+"]")
+	all := mustParse(t, "presets: ["+strings.Join(PresetNames(), ",")+"]")
 	framework.Equal(t, len(all.TargetNames()), len(targets))
 }
 

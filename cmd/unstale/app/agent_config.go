@@ -86,7 +86,7 @@ func firstLine(err error) string {
 // targetsOutsidePresets returns the names of the targets in a report that are not built in.
 func targetsOutsidePresets(report *v1alpha1.SweepReport) (names []string) {
 	for _, target := range report.Status.Targets {
-		if _, isPreset := presetForTarget(target.Name); !isPreset && target.Name != v1alpha1.RecoveryTarget {
+		if _, isPreset := config.PresetForTarget(target.Name); !isPreset && target.Name != v1alpha1.RecoveryTarget {
 			names = append(names, target.Name)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/internal/deadline"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -55,7 +56,7 @@ func (o *globalOptions) completeContexts(_ *cobra.Command, _ []string, prefix st
 }
 
 func completePresets(_ *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
-	return filterCompletions(presetNames(), prefix)
+	return filterCompletions(config.PresetNames(), prefix)
 }
 
 // completeNames completes the names that find returns. find ignores errors, because a shell has no place to show them.
@@ -138,11 +139,11 @@ func (o *targetOptions) targetNames(cmd *cobra.Command) []string {
 		}
 		names := slices.Clone(cfg.Presets)
 		for _, target := range cfg.StatusTargets() {
-			names = append(names, argumentFor(&target))
+			names = append(names, config.ArgumentFor(&target))
 		}
 		return names
 	}
-	names := presetNames()
+	names := config.PresetNames()
 	if o.removes {
 		return names
 	}

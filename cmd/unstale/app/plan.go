@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -146,7 +147,7 @@ func (c *cluster) suggestSweeps(reports []status.TargetReport, args []string) (h
 		var sweepArgs []string
 		for _, report := range byFlag[flag] {
 			stale.Add(int(report.Stale), report.Kind == status.KindObjects)
-			sweepArgs = append(sweepArgs, argumentFor(c.target(report.Target)))
+			sweepArgs = append(sweepArgs, config.ArgumentFor(c.target(report.Target)))
 		}
 		if flag != "" {
 			sweepArgs = append(sweepArgs, flag)
@@ -174,9 +175,9 @@ func (c *cluster) explainSkippedLocks(reports []status.TargetReport) (hints []pr
 			who += " and " + phrase.Count(len(holders)-1, "more node")
 		}
 		if reports[i].Stale > 0 {
-			c.addWarning(fmt.Errorf("a sweep skips %s for %s unless you pass that target, whose grace period is %s", argumentFor(target), who, target.GracePeriod))
+			c.addWarning(fmt.Errorf("a sweep skips %s for %s unless you pass that target, whose grace period is %s", config.ArgumentFor(target), who, target.GracePeriod))
 		} else { // the name is unverified, or that of a control plane Node
-			c.addWarning(fmt.Errorf("a sweep skips %s for %s unless you pass that target and --node", argumentFor(target), who))
+			c.addWarning(fmt.Errorf("a sweep skips %s for %s unless you pass that target and --node", config.ArgumentFor(target), who))
 		}
 		hints = append(hints, c.newHint(reviewLock, "why", holders[0]))
 	}
@@ -199,18 +200,18 @@ func (c *cluster) warnAbout(plan *sweep.Plan, skipped ...status.TargetReport) {
 		target := c.target(report.Target)
 		if target.Lock {
 			c.addWarning(fmt.Errorf("before a sweep releases the lock of %s, check that %s; also check that %s",
-				argumentFor(target), advice.ControlPlaneIsComplete, advice.NoBadUpdateAwaits))
+				config.ArgumentFor(target), advice.ControlPlaneIsComplete, advice.NoBadUpdateAwaits))
 		}
 		switch cfg, _ := c.configOf(target.Name); {
 		case report.Mode == status.Enforce:
 		case target.Lock && !cfg.MayEnforceLocks():
 			c.addWarning(fmt.Errorf("with this configuration, agents may not release the lock of %s, because nodeRecovery deletes Nodes with "+
-				"confirm: Label; only a sweep without --yes can", argumentFor(target)))
+				"confirm: Label; only a sweep without --yes can", config.ArgumentFor(target)))
 		case cfg.Paused:
 		case cfg != c.cfg:
 			reportedByAgents = append(reportedByAgents, target.Name)
 		default:
-			reported = append(reported, argumentFor(target))
+			reported = append(reported, config.ArgumentFor(target))
 		}
 	}
 	wasWorker := func(holder string) bool { return !c.tracker.Lookup(holder).WasControlPlane }
@@ -263,7 +264,7 @@ func (c *cluster) warnAboutRelease(target *status.Target, kind string) {
 		return
 	}
 	c.addWarning(fmt.Errorf("if agents enforce %s, they can release a deleted Node's lock without asking; to stop them, annotate its %s "+
-		"with %s=true, which also hides it from the scan until you remove the annotation", argumentFor(target), kind, document.KeepAnnotation))
+		"with %s=true, which also hides it from the scan until you remove the annotation", config.ArgumentFor(target), kind, document.KeepAnnotation))
 }
 
 // pausedReports returns the names of the reports in which some running agent is paused.

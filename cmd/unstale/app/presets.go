@@ -1,8 +1,11 @@
 package app
 
 import (
+	"strings"
+
 	"github.com/spf13/cobra"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 )
 
@@ -46,12 +49,12 @@ func (o *presetsOptions) run(cmd *cobra.Command, args []string) (err error) {
 		manifests, err = presetRoles(args[0])
 	case len(args) == 0:
 		list := &printer.PresetList{TypeMeta: printer.TypeOf("PresetList")}
-		for _, preset := range builtinPresets() {
+		for _, preset := range config.SharedPresets() {
 			list.Items = append(list.Items, printer.PresetSummary{Name: preset.Name, Summary: preset.Summary})
 		}
 		return printer.Print(cmd.OutOrStdout(), o.output, list)
 	default:
-		preset, ok := findPreset(args[0])
+		preset, ok := config.FindPreset(args[0])
 		if !ok {
 			return unknownPresetError(args[0])
 		}
@@ -65,4 +68,18 @@ func (o *presetsOptions) run(cmd *cobra.Command, args []string) (err error) {
 		return err
 	}
 	return printer.Manifests(cmd.OutOrStdout(), o.output, manifests)
+}
+
+func unknownPresetError(name string) error {
+	return usageErrorf("unknown preset %q; the presets are: %s", name, strings.Join(config.PresetNames(), ", "))
+}
+
+// presetConfig is config.ForPresets for names that the user has typed.
+func presetConfig(names ...string) (*config.Config, error) {
+	for _, name := range names {
+		if _, ok := config.FindPreset(name); !ok {
+			return nil, unknownPresetError(name)
+		}
+	}
+	return config.ForPresets(names...)
 }

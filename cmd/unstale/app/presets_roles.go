@@ -11,6 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 	"sigs.k8s.io/yaml"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/diagnosis/stuck"
@@ -31,7 +32,7 @@ func presetRoles(name string) (string, error) {
 		readReports := kube.Allow("", v1alpha1.SweepReports.Group, v1alpha1.SweepReports.Resource, "get", "list")
 		rules = append(status.NodeRules(), kube.ClusterUIDRule(), readReports, agentConfigRule())
 	}
-	preset, _ := findPreset(name)
+	preset, _ := config.FindPreset(name)
 	for _, target := range targets {
 		// The CLI searches everywhere, but the right to patch any DaemonSet would be the right to run code on every node.
 		if i := slices.IndexFunc(preset.Entries, func(t status.Target) bool { return t.Name == target.Name }); i >= 0 && preset.AnyNamespace {
@@ -48,7 +49,7 @@ func presetRoles(name string) (string, error) {
 
 // readOnlyRole returns a ClusterRole for planning all presets, checking storage and finding the control plane.
 func readOnlyRole() (string, error) {
-	cfg, err := presetConfig(presetNames()...)
+	cfg, err := config.ForPresets(config.PresetNames()...)
 	if err != nil {
 		return "", err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -22,7 +23,7 @@ func TestPresets(t *testing.T) {
 	runCLI(t, "presets").expect(t, exitOK, "nri-plugins", "nfd", "azure-npm", "aws-network-policy")
 	runCLI(t, "presets", "azure-npm", "--rbac").expect(t, exitOK, "- pods", "- watch") // its kernel tables hold pod IPs
 	runCLI(t, "presets", "nri-plugins").expect(t, exitOK, "# Impact: ", "# Upstream: ", "# Manual step: ", "topologyawarepolicies")
-	for _, name := range presetNames() {
+	for _, name := range config.PresetNames() {
 		runCLI(t, "validate", writeFile(t, runCLI(t, "presets", name).expect(t, exitOK).stdout)).expect(t, exitOK)
 	}
 	expectGolden(t, "presets-nri-plugins-rbac.yaml", runCLI(t, "presets", "nri-plugins", "--rbac").expect(t, exitOK).stdout)

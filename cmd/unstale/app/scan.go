@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/advice"
@@ -69,7 +71,7 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 	}
 	for _, target := range result.Targets {
 		// A preset's paths are right, but empty until the product is installed and writes per-node state.
-		if _, isPreset := presetForTarget(target.Name); !isPreset && !target.State.Failed() && target.Message != "" {
+		if _, isPreset := config.PresetForTarget(target.Name); !isPreset && !target.State.Failed() && target.Message != "" {
 			c.addWarning(fmt.Errorf("target %s: %s", target.Name, target.Message))
 		}
 	}
@@ -178,4 +180,16 @@ func (c *cluster) checkCoverage(result *scan.Result) error {
 		}
 	}
 	return cmp.Or(incompleteError(failed), c.checkInstalled(func(i int) v1alpha1.State { return result.Targets[i].State }))
+}
+
+// reportOnlyTargets returns the targets that the presets only report.
+func reportOnlyTargets() (targets []scan.ReportOnly) {
+	for _, preset := range config.SharedPresets() {
+		for _, target := range slices.Concat(preset.Entries, preset.Objects) {
+			if target.ReportOnly {
+				targets = append(targets, scan.ReportOnly{Target: target, Preset: preset.Name, ManualStep: preset.ManualStep})
+			}
+		}
+	}
+	return targets
 }

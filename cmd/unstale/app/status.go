@@ -78,7 +78,7 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 		summary.Recovery = advice.Announce(reports[0], func(args []string) string { return o.suggestKubectl(cmd, args) })
 	}
 	summary.Presets = map[string]string{}
-	for _, preset := range builtinPresets() {
+	for _, preset := range config.SharedPresets() {
 		for _, target := range preset.TargetNames() {
 			summary.Presets[target] = preset.Name
 		}

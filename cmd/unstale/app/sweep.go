@@ -112,7 +112,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 	included, tooSlow, shortened := request.Select(c.targets)
 	for _, target := range shortened {
 		c.addWarning(fmt.Errorf("with --node, the sweep of %s waits for %s instead of %s; make sure that the machine is gone, and not rebooting",
-			argumentFor(&target), request.DefaultGracePeriod, target.GracePeriod))
+			config.ArgumentFor(&target), request.DefaultGracePeriod, target.GracePeriod))
 	}
 
 	// A real sweep needs watches, to notice a node that comes back during the grace period.
@@ -152,7 +152,7 @@ func (o *sweepOptions) buildAndPrintPlan(c *cluster, included, skipped []status.
 	}
 	for i, report := range skippedPlan.Reports {
 		if report.State.Failed() {
-			c.addWarning(fmt.Errorf("skipped %s (%s), because its grace period is %s", argumentFor(&skipped[i]), report.State, skipped[i].GracePeriod))
+			c.addWarning(fmt.Errorf("skipped %s (%s), because its grace period is %s", config.ArgumentFor(&skipped[i]), report.State, skipped[i].GracePeriod))
 		}
 	}
 	hints := c.explainSkippedLocks(skippedPlan.Reports)

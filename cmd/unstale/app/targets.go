@@ -90,7 +90,7 @@ func (o *targetOptions) scope() scan.Scope {
 // loadConfig loads the configuration in --config. Without that flag, it returns one with all presets.
 func (o *targetOptions) loadConfig(cmd *cobra.Command) (*config.Config, error) {
 	if o.configFile == "" {
-		return presetConfig(presetNames()...)
+		return config.ForPresets(config.PresetNames()...)
 	}
 	return o.readConfig(cmd, o.configFile)
 }
@@ -261,7 +261,7 @@ func (c *cluster) resolveArguments(args []string, configured []status.Target) (n
 
 // resolveArgument tries an argument as the name of a target or a preset, and then as the name of an API resource.
 func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]status.Target, error) {
-	preset, isPreset := findPreset(arg)
+	preset, isPreset := config.FindPreset(arg)
 	isNamed := func(t status.Target) bool { return t.Name == arg || slices.Contains(preset.TargetNames(), t.Name) }
 	matches := slices.DeleteFunc(slices.Clone(configured), func(t status.Target) bool {
 		return !isNamed(t) && !slices.ContainsFunc(c.agentTargets[t.Name].originals, isNamed)
@@ -273,14 +273,14 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]sta
 		return nil, nil
 	}
 	if !isPreset {
-		preset, isPreset = presetForTarget(arg)
+		preset, isPreset = config.PresetForTarget(arg)
 	}
 
 	api, err := c.discover()
 	if err != nil {
 		return nil, err
 	}
-	resource, err := api.resolve(arg, slices.Concat(presetNames(), c.cfg.TargetNames(), slices.Sorted(maps.Keys(c.agentTargets))))
+	resource, err := api.resolve(arg, slices.Concat(config.PresetNames(), c.cfg.TargetNames(), slices.Sorted(maps.Keys(c.agentTargets))))
 	switch {
 	case err == nil:
 	case isPreset: // without --config, all presets are configured
@@ -318,12 +318,4 @@ func (c *cluster) target(name string) *status.Target {
 func (c *cluster) isSweptOnlyByName(target *status.Target) bool {
 	cfg, _ := c.configOf(target.Name)
 	return sweep.IsSweptOnlyByName(target, cfg.GracePeriod.Duration)
-}
-
-// argumentFor returns the argument that selects only this target: the name of its preset if that has no other.
-func argumentFor(target *status.Target) string {
-	if preset, _ := presetForTarget(target.Name); target.FromPreset && len(preset.TargetNames()) == 1 {
-		return preset.Name
-	}
-	return target.Name
 }

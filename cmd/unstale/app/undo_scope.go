@@ -48,5 +48,5 @@ func (o *undoOptions) selectScope(cmd *cobra.Command, cfg *config.Config, report
 // restorableTargets returns the targets that undo may write to. It excludes those that their preset only reports, because
 // they never remove anything. It keeps a target that the user has made report-only, perhaps after an incident.
 func restorableTargets(targets []status.Target) []status.Target {
-	return slices.DeleteFunc(targets, func(t status.Target) bool { return t.ReportOnly && presetOnlyReports(t.Name) })
+	return slices.DeleteFunc(targets, func(t status.Target) bool { return t.ReportOnly && config.PresetOnlyReports(t.Name) })
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/advice"
@@ -110,16 +111,16 @@ func (c *cluster) adviser() *advice.Adviser {
 }
 
 func (c *cluster) describeTarget(target *status.Target) advice.Target {
-	preset, _ := presetForTarget(target.Name)
+	preset, _ := config.PresetForTarget(target.Name)
 	t := advice.Target{
-		Argument:        argumentFor(target),
+		Argument:        config.ArgumentFor(target),
 		ConfigFlag:      c.configFlagFor(target.Name),
 		Impact:          preset.Impact,
 		ReportOnly:      target.ReportOnly,
 		SweptOnlyByName: c.isSweptOnlyByName(target),
 	}
 	// If the agents have made a target report-only, the manual step of its preset is about another target.
-	if target.FromPreset && target.ReportOnly == presetOnlyReports(target.Name) {
+	if target.FromPreset && target.ReportOnly == config.PresetOnlyReports(target.Name) {
 		t.Preset, t.ManualStep = preset.Name, preset.ManualStep
 	}
 	if len(target.Paths) == 1 && len(target.Paths[0].Keys) == 1 {
