@@ -3,6 +3,7 @@ package app
 import (
 	"slices"
 
+	"github.com/unstale/unstale/diagnosis/selection"
 	"github.com/unstale/unstale/status"
 )
 
@@ -29,7 +30,7 @@ func addAgentTargets(presets []status.Target, configs []*agentConfig) mergedTarg
 		preset := &presets[i]
 		for _, agents := range configs {
 			protects := func(own status.Target) bool {
-				return own.ReportOnly && (isCopyOf(&own, preset) || overlaps(&own, preset))
+				return own.ReportOnly && (selection.IsCopyOf(&own, preset) || selection.Overlaps(&own, preset))
 			}
 			if !agents.usesPreset(preset.Name) && slices.ContainsFunc(agents.ownTargets(), protects) {
 				preset.ReportOnly, preset.Mode = true, status.Report
@@ -42,7 +43,7 @@ func addAgentTargets(presets []status.Target, configs []*agentConfig) mergedTarg
 		for _, own := range agents.ownTargets() {
 			originals := slices.DeleteFunc(slices.Clone(presets), func(preset status.Target) bool {
 				isInUse := slices.ContainsFunc(configs, func(a *agentConfig) bool { return a.usesPreset(preset.Name) })
-				return isInUse || !isCopyOf(&own, &preset)
+				return isInUse || !selection.IsCopyOf(&own, &preset)
 			})
 			others := slices.DeleteFunc(slices.Clone(merged.all), func(t status.Target) bool {
 				return t.FromPreset && slices.ContainsFunc(originals, func(original status.Target) bool { return original.Name == t.Name })
@@ -51,7 +52,7 @@ func addAgentTargets(presets []status.Target, configs []*agentConfig) mergedTarg
 			case i < 0:
 				merged.all = slices.Concat(others, []status.Target{own})
 				merged.added[own.Name] = agentTarget{agents: agents, originals: originals}
-			case !covers(&others[i], &own):
+			case !selection.Covers(&others[i], &own):
 				merged.omitted[agents] = append(merged.omitted[agents], own.Name)
 			}
 		}
@@ -72,7 +73,7 @@ func limitToPresets(targets []status.Target, added map[string]agentTarget) (limi
 			add(target)
 		}
 		for _, preset := range added[target.Name].originals {
-			if common, ok := commonTarget(target, preset, added[target.Name].agents.cfg.GracePeriod.Duration); ok {
+			if common, ok := selection.CommonTarget(target, preset, added[target.Name].agents.cfg.GracePeriod.Duration); ok {
 				add(common)
 			}
 		}

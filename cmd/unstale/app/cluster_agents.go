@@ -9,6 +9,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/selection"
 	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 )
@@ -147,7 +148,7 @@ func (c *cluster) warnAboutBuiltinPresets(planned []status.TargetReport) {
 			if !target.FromPreset || t.Mode != status.Enforce || t.Count(verdict.Remove) == 0 {
 				return false
 			}
-			return agents.cfg == nil || !slices.ContainsFunc(agents.cfg.StatusTargets(), func(theirs status.Target) bool { return covers(&theirs, target) })
+			return agents.cfg == nil || !slices.ContainsFunc(agents.cfg.StatusTargets(), func(theirs status.Target) bool { return selection.Covers(&theirs, target) })
 		}
 		// Even an outdated report shows that someone has chosen targets.
 		if len(agents.report.Status.Targets) > 0 && slices.ContainsFunc(planned, exceedsAgents) {

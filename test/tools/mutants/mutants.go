@@ -9,6 +9,7 @@ const (
 	document   = "./status/document"
 	steps      = "./diagnosis/advice"
 	scan       = "./diagnosis/scan"
+	selection  = "./diagnosis/selection"
 	undo       = "./status/undo"
 	cli        = "./cmd/unstale/app"
 	election   = "./agent/election"

@@ -1,4 +1,4 @@
-package app
+package selection
 
 import (
 	"reflect"
@@ -13,9 +13,9 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// covers reports whether wide reads everything that narrow does, and keeps nothing that narrow would not keep too. It does not
+// Covers reports whether wide reads everything that narrow does, and keeps nothing that narrow would not keep too. It does not
 // compare trusted and reportOnly. In doubt, such as for two spellings of a selector, it is false.
-func covers(wide, narrow *status.Target) bool {
+func Covers(wide, narrow *status.Target) bool {
 	inScope := wide.Resource.GroupResource() == narrow.Resource.GroupResource() && wide.Kind() == narrow.Kind() &&
 		(wide.Namespace == "" || wide.Namespace == narrow.Namespace) &&
 		(len(wide.Names) == 0 || (len(narrow.Names) > 0 && sets.New(wide.Names...).HasAll(narrow.Names...))) &&
@@ -33,13 +33,13 @@ func covers(wide, narrow *status.Target) bool {
 		sets.New(wide.IgnoreOwnerKinds...).HasAll(narrow.IgnoreOwnerKinds...)
 }
 
-// isCopyOf reports whether a user's target is an adapted copy of a preset's target, under the same name or another.
-func isCopyOf(own, preset *status.Target) bool {
-	return own.Name == preset.Name || covers(preset, own) || covers(own, preset)
+// IsCopyOf reports whether a user's target is an adapted copy of a preset's target, under the same name or another.
+func IsCopyOf(own, preset *status.Target) bool {
+	return own.Name == preset.Name || Covers(preset, own) || Covers(own, preset)
 }
 
-// overlaps reports whether two targets can read the same entry or object, whatever else each of them reads.
-func overlaps(a, b *status.Target) bool {
+// Overlaps reports whether two targets can read the same entry or object, whatever else each of them reads.
+func Overlaps(a, b *status.Target) bool {
 	if a.Resource.GroupResource() != b.Resource.GroupResource() || a.Kind() != b.Kind() {
 		return false
 	}
@@ -60,16 +60,16 @@ func narrows(selector, other string) bool {
 	return other == "" || strings.HasPrefix(selector+",", other+",")
 }
 
-// commonTarget returns a target that removes only what both a preset's target and a copy of it would. It returns false if neither
-// covers the other, unless the copy removes nothing. ownDefault is the grace period of the copy's configuration, which a sweep without
+// CommonTarget returns a target that removes only what both a preset's target and a copy of it would. It returns false if neither
+// Covers the other, unless the copy removes nothing. ownDefault is the grace period of the copy's configuration, which a sweep without
 // --config ignores.
-func commonTarget(own, preset status.Target, ownDefault time.Duration) (status.Target, bool) {
+func CommonTarget(own, preset status.Target, ownDefault time.Duration) (status.Target, bool) {
 	common := own
 	switch {
 	case own.ReportOnly:
 		return own, true
-	case covers(&preset, &own):
-	case covers(&own, &preset):
+	case Covers(&preset, &own):
+	case Covers(&own, &preset):
 		common = preset
 	default:
 		return status.Target{}, false

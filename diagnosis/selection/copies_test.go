@@ -1,4 +1,4 @@
-package app
+package selection
 
 import (
 	"testing"
@@ -11,7 +11,7 @@ import (
 
 func parseTarget(t *testing.T, list, fields string) status.Target {
 	t.Helper()
-	cfg, err := config.Parse([]byte(configHeader + list + ": [{name: a, " + fields + "}]"))
+	cfg, err := config.Parse([]byte("apiVersion: " + config.APIVersion + "\nkind: " + config.Kind + "\n" + list + ": [{name: a, " + fields + "}]"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func TestCovers(t *testing.T) {
 		{"objects", objects + "labelSelector: app=a, ignoreOwnerKinds: [{group: example.com, kind: Parent}]", objects + "labelSelector: app=a"},
 	} {
 		wide, narrow := parseTarget(t, tc.list, tc.wide), parseTarget(t, tc.list, tc.narrow)
-		if !covers(&wide, &narrow) || covers(&narrow, &wide) || !covers(&narrow, &narrow) {
+		if !Covers(&wide, &narrow) || Covers(&narrow, &wide) || !Covers(&narrow, &narrow) {
 			t.Errorf("{%s} must cover {%s}, and not the reverse", tc.wide, tc.narrow)
 		}
 	}
@@ -50,7 +50,7 @@ func TestCovers(t *testing.T) {
 		{"objects", objects + "labelSelector: app=a", objects + "labelSelector: app=ab"},
 		{"objects", objects, widgets + "nodeName: {name: {}}"},
 	} {
-		if a, b := parseTarget(t, tc.list, tc.a), parseTarget(t, tc.list, tc.b); covers(&a, &b) || covers(&b, &a) {
+		if a, b := parseTarget(t, tc.list, tc.a), parseTarget(t, tc.list, tc.b); Covers(&a, &b) || Covers(&b, &a) {
 			t.Errorf("neither of {%s} and {%s} must cover the other", tc.a, tc.b)
 		}
 	}
@@ -60,20 +60,20 @@ func TestCommonTargetExceedsNeither(t *testing.T) {
 	const fields = "resource: {group: example.com, version: v1, resource: widgets}, paths: [{path: status.nodes}], "
 	preset := parseTarget(t, "entries", fields+"namespace: a, gracePeriod: 1h, lock: true")
 
-	common, ok := commonTarget(parseTarget(t, "entries", fields+"trusted: true, gracePeriod: 1s"), preset, time.Minute)
+	common, ok := CommonTarget(parseTarget(t, "entries", fields+"trusted: true, gracePeriod: 1s"), preset, time.Minute)
 	framework.Equal(t, []bool{ok, common.Namespace == "a", common.Trusted, common.Lock}, []bool{true, true, false, true})
 
-	common, _ = commonTarget(parseTarget(t, "entries", fields+"namespace: a, names: [b], gracePeriod: 1s"), preset, time.Minute)
+	common, _ = CommonTarget(parseTarget(t, "entries", fields+"namespace: a, names: [b], gracePeriod: 1s"), preset, time.Minute)
 	framework.Equal(t, []bool{len(common.Names) == 1, common.GracePeriod == time.Hour, common.Lock}, []bool{true, true, true})
 
 	preset.GracePeriod = time.Minute
-	common, _ = commonTarget(parseTarget(t, "entries", fields+"gracePeriod: 30m"), preset, time.Minute)
+	common, _ = CommonTarget(parseTarget(t, "entries", fields+"gracePeriod: 30m"), preset, time.Minute)
 	framework.Equal(t, common.GracePeriod, 30*time.Minute)
 
 	preset.ReportOnly = true
-	common, _ = commonTarget(parseTarget(t, "entries", fields+"namespace: a"), preset, time.Minute)
+	common, _ = CommonTarget(parseTarget(t, "entries", fields+"namespace: a"), preset, time.Minute)
 	framework.Equal(t, common.ReportOnly, true)
 
-	_, ok = commonTarget(parseTarget(t, "entries", fields+"namespace: b"), preset, time.Minute)
+	_, ok = CommonTarget(parseTarget(t, "entries", fields+"namespace: b"), preset, time.Minute)
 	framework.Equal(t, ok, false)
 }
