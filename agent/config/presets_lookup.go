@@ -8,6 +8,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/status"
 )
 
@@ -68,4 +69,14 @@ func ArgumentFor(target *status.Target) string {
 		return preset.Name
 	}
 	return target.Name
+}
+
+// TargetsOutsidePresets returns the names of the targets in a report that are not built in.
+func TargetsOutsidePresets(report *v1alpha1.SweepReport) (names []string) {
+	for _, target := range report.Status.Targets {
+		if _, isPreset := PresetForTarget(target.Name); !isPreset && target.Name != v1alpha1.RecoveryTarget {
+			names = append(names, target.Name)
+		}
+	}
+	return names
 }

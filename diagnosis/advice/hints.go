@@ -25,45 +25,52 @@ type Removal struct {
 	IsPartial bool
 }
 
-// isSwept reports whether the Removal for a Target.ConfigFlag includes the item. One with --node spares the targets of locks,
+// isSwept reports whether the Removal for the named targets includes the item. One with --node spares the targets of locks,
 // because that flag would also release the lock of a control plane Node.
-func (a *Adviser) isSwept(item scan.Item, configFlag string, withNodeFlag bool) bool {
+func (a *Adviser) isSwept(item scan.Item, targets []string, withNodeFlag bool) bool {
 	if item.IsLock && withNodeFlag {
 		return false
 	}
-	target := a.Target(item.Target)
-	return item.Class == v1alpha1.Stale && !target.SweptOnlyByName && target.ConfigFlag == configFlag
+	return item.Class == v1alpha1.Stale && !a.Target(item.Target).SweptOnlyByName && slices.Contains(targets, item.Target)
 }
 
-// forEachConfig calls remove for each Target.ConfigFlag of the nodes' items, because a sweep takes only one configuration. It
-// returns the results that remove something. mustNameTargets is true if the sweep could otherwise include the items of another.
-func (a *Adviser) forEachConfig(nodes []*scan.Node, remove func(configFlag string, mustNameTargets bool) Removal) (removals []Removal) {
-	flags := sets.New[string]()
-	for _, node := range nodes {
-		for _, item := range node.Items {
-			flags.Insert(a.Target(item.Target).ConfigFlag)
-		}
+// forEachConfig calls remove with the targets of each Target.ConfigFlag, because a sweep takes only one configuration, and adds that
+// flag to the result. mustNameTargets is true if the sweep could otherwise include the targets of another.
+func (a *Adviser) forEachConfig(targets []string, remove func(targets []string, mustNameTargets bool) Removal) (removals []Removal) {
+	byFlag := map[string][]string{}
+	for _, name := range targets {
+		flag := a.Target(name).ConfigFlag
+		byFlag[flag] = append(byFlag[flag], name)
 	}
-	for _, flag := range sets.List(flags) {
-		removal := remove(flag, flag != "" || len(flags) > 1)
+	for _, flag := range slices.Sorted(maps.Keys(byFlag)) {
+		removal := remove(byFlag[flag], flag != "" || len(byFlag) > 1)
 		if flag != "" {
 			removal.Args = append(removal.Args, flag)
 		}
-		if removal.Total() > 0 {
-			removals = append(removals, removal)
-		}
+		removals = append(removals, removal)
 	}
 	return removals
 }
 
+// removeItems is forEachConfig for the targets of the nodes' items. It returns only the sweeps that remove something.
+func (a *Adviser) removeItems(nodes []*scan.Node, remove func(targets []string, mustNameTargets bool) Removal) []Removal {
+	targets := sets.New[string]()
+	for _, node := range nodes {
+		for _, item := range node.Items {
+			targets.Insert(item.Target)
+		}
+	}
+	return slices.DeleteFunc(a.forEachConfig(sets.List(targets), remove), func(r Removal) bool { return r.Total() == 0 })
+}
+
 // RemoveAll returns the sweeps for the stale items of a scan. Unless wide is true, each names at most 20 nodes.
 func (a *Adviser) RemoveAll(result *scan.Result, wide bool) []Removal {
-	return a.forEachConfig(result.Nodes, func(configFlag string, mustNameTargets bool) Removal {
+	return a.removeItems(result.Nodes, func(targets []string, mustNameTargets bool) Removal {
 		var all Removal
 		var needFlag, others []*scan.Node
-		targets := sets.New[string]()
+		arguments := sets.New[string]()
 		for _, node := range result.Nodes {
-			swept := slices.DeleteFunc(slices.Clone(node.Items), func(item scan.Item) bool { return !a.isSwept(item, configFlag, item.NeedsNodeFlag) })
+			swept := slices.DeleteFunc(slices.Clone(node.Items), func(item scan.Item) bool { return !a.isSwept(item, targets, item.NeedsNodeFlag) })
 			if slices.ContainsFunc(swept, func(item scan.Item) bool { return item.NeedsNodeFlag }) {
 				needFlag = append(needFlag, node)
 			} else if slices.ContainsFunc(swept, func(item scan.Item) bool { return item.NodeName != "" }) {
@@ -71,11 +78,11 @@ func (a *Adviser) RemoveAll(result *scan.Result, wide bool) []Removal {
 			}
 			for _, item := range swept {
 				all.Add(item.Entries, item.Path == "")
-				targets.Insert(a.Target(item.Target).Argument)
+				arguments.Insert(a.Target(item.Target).Argument)
 			}
 		}
 		if mustNameTargets {
-			all.Args = sets.List(targets)
+			all.Args = sets.List(arguments)
 		}
 		if len(needFlag) == 0 {
 			return all
@@ -88,7 +95,7 @@ func (a *Adviser) RemoveAll(result *scan.Result, wide bool) []Removal {
 		if !wide {
 			nodes = nodes[:min(len(nodes), maxNodes)]
 		}
-		removal := a.removeNamed(nodes, configFlag, mustNameTargets, func(item scan.Item) string { return item.NodeName })
+		removal := a.removeNamed(nodes, targets, mustNameTargets, func(item scan.Item) string { return item.NodeName })
 		removal.IsPartial = removal.Tally != all.Tally
 		return removal
 	})
@@ -97,20 +104,20 @@ func (a *Adviser) RemoveAll(result *scan.Result, wide bool) []Removal {
 // RemoveNode returns the sweeps for the stale items of one node.
 func (a *Adviser) RemoveNode(node *scan.Node) []Removal {
 	nodes := []*scan.Node{node}
-	return a.forEachConfig(nodes, func(configFlag string, mustNameTargets bool) Removal {
+	return a.removeItems(nodes, func(targets []string, mustNameTargets bool) Removal {
 		// Without an exact name, the key itself is safe to pass, because then only trusted targets have stale items.
-		return a.removeNamed(nodes, configFlag, mustNameTargets, func(item scan.Item) string { return cmp.Or(item.NodeName, item.Key) })
+		return a.removeNamed(nodes, targets, mustNameTargets, func(item scan.Item) string { return cmp.Or(item.NodeName, item.Key) })
 	})
 }
 
 // removeNamed returns a sweep with --node. nameOf returns the value of that flag for an item, or "" to leave it out.
-func (a *Adviser) removeNamed(nodes []*scan.Node, configFlag string, mustNameTargets bool, nameOf func(scan.Item) string) (removal Removal) {
+func (a *Adviser) removeNamed(nodes []*scan.Node, targets []string, mustNameTargets bool, nameOf func(scan.Item) string) (removal Removal) {
 	const withNodeFlag = true
-	targets, flags, leavesItems := sets.New[string](), sets.New[string](), false
+	arguments, flags, leavesItems := sets.New[string](), sets.New[string](), false
 	for _, node := range nodes {
 		for _, item := range node.Items {
-			if target := a.Target(item.Target); a.isSwept(item, configFlag, withNodeFlag) && nameOf(item) != "" {
-				targets.Insert(target.Argument)
+			if target := a.Target(item.Target); a.isSwept(item, targets, withNodeFlag) && nameOf(item) != "" {
+				arguments.Insert(target.Argument)
 				flags.Insert("--node=" + nameOf(item))
 				removal.Add(item.Entries, item.Path == "")
 			} else if item.Class != v1alpha1.Live && !target.ReportOnly {
@@ -119,7 +126,7 @@ func (a *Adviser) removeNamed(nodes []*scan.Node, configFlag string, mustNameTar
 		}
 	}
 	if leavesItems || mustNameTargets {
-		removal.Args = sets.List(targets)
+		removal.Args = sets.List(arguments)
 	}
 	removal.Args = append(removal.Args, sets.List(flags)...)
 	return removal
@@ -127,19 +134,20 @@ func (a *Adviser) removeNamed(nodes []*scan.Node, configFlag string, mustNameTar
 
 // sweepsOf returns the commands that sweep the named targets for one node.
 func (a *Adviser) sweepsOf(targets sets.Set[string], node string) (commands []string) {
-	argumentsByFlag := map[string][]string{}
-	for name := range targets {
-		target := a.Target(name)
-		argumentsByFlag[target.ConfigFlag] = append(argumentsByFlag[target.ConfigFlag], target.Argument)
+	sweep := func(targets []string, _ bool) Removal {
+		return Removal{Args: append(slices.Sorted(slices.Values(a.arguments(targets))), "--node="+node)}
 	}
-	for _, flag := range slices.Sorted(maps.Keys(argumentsByFlag)) {
-		args := append(slices.Sorted(slices.Values(argumentsByFlag[flag])), "--node="+node)
-		if flag != "" {
-			args = append(args, flag)
-		}
-		commands = append(commands, a.Sweep(args...))
+	for _, removal := range a.forEachConfig(targets.UnsortedList(), sweep) {
+		commands = append(commands, a.Sweep(removal.Args...))
 	}
 	return commands
+}
+
+func (a *Adviser) arguments(targets []string) (args []string) {
+	for _, name := range targets {
+		args = append(args, a.Target(name).Argument)
+	}
+	return args
 }
 
 // NodeToExplain returns the node that a scan suggests for why, or "".
@@ -172,8 +180,8 @@ func mayBeStale(f verdict.Finding) bool {
 	return (f.Class == v1alpha1.Stale || f.Reason == verdict.UnknownName || f.Reason == verdict.ControlPlaneLock) && isNodeName(f.Key)
 }
 
-// LockHolders is the counterpart of LockToReview for a plan. It returns the sorted names that may be stale in a target.
-func LockHolders(report *status.TargetReport) []string {
+// lockHolders returns the sorted names that may be stale in a target.
+func lockHolders(report *status.TargetReport) []string {
 	names := sets.New[string]()
 	for f := range report.Findings() {
 		if mayBeStale(f) {

@@ -39,6 +39,10 @@ type Adviser struct {
 	Quote func(word string) string
 	// Reports holds the SweepReports with a recent heartbeat.
 	Reports []*v1alpha1.SweepReport
+	// HasNoAgents is true if the cluster is known to have no SweepReport.
+	HasNoAgents bool
+	// Warnings says why running agents may be missing from Reports.
+	Warnings []string
 }
 
 // Target is what advice needs to know about a target.

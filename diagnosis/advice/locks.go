@@ -15,19 +15,34 @@ import (
 	"github.com/unstale/unstale/internal/phrase"
 )
 
-// ControlPlaneIsComplete continues "check that". It is the first condition of every release, because the next holder of a lock
+// controlPlaneIsComplete continues "check that". It is the first condition of every release, because the next holder of a lock
 // like kured's reboots, and because without agents nothing shows whether a deleted Node was a member.
-const ControlPlaneIsComplete = "no member of the control plane has failed or awaits replacement, because another reboot could cost the majority"
+const controlPlaneIsComplete = "no member of the control plane has failed or awaits replacement, because another reboot could cost the majority"
 
-// NoBadUpdateAwaits continues "check that". It is about the next node and not the holder, so that withdrawing the update meets it.
-const NoBadUpdateAwaits = "no bad update awaits the next node, because the lock may be all that holds it back"
+// noBadUpdateAwaits continues "check that". It is about the next node and not the holder, so that withdrawing the update meets it.
+const noBadUpdateAwaits = "no bad update awaits the next node, because the lock may be all that holds it back"
 
-// AgentsMayRelease reports whether the item is a lock that enforcing agents could release, now or later. That includes the lock of a
+// WarningsFor returns a.Warnings, and those of the locks that enforcing agents could release, now or later. That includes the lock of a
 // Node that is down, because the next step can be to delete it, and an unverified lock, because the agents may have seen its Node.
-func AgentsMayRelease(node *scan.Node, item *scan.Item) bool {
-	isHolderLost := item.Class != v1alpha1.Live || node.State.IsDown()
-	isLeftAlone := item.Kept || node.HasControlPlaneRole || !isNodeName(item.Key)
-	return item.IsLock && isHolderLost && !isLeftAlone
+func (a *Adviser) WarningsFor(node *scan.Node) []string {
+	w := warnings(slices.Clone(a.Warnings))
+	for _, item := range node.Items {
+		isHolderLost := item.Class != v1alpha1.Live || node.State.IsDown()
+		isLeftAlone := item.Kept || node.HasControlPlaneRole || !isNodeName(item.Key)
+		if item.IsLock && isHolderLost && !isLeftAlone {
+			a.warnOfRelease(&w, item.Target, item.Kind)
+		}
+	}
+	return w
+}
+
+// warnOfRelease says how to stop the agents from releasing a lock, unless the cluster has none. kind is that of the object with the lock.
+// It is a warning, because an urgent step hides the advice. It says "if", because the agents can have a renamed copy of the target.
+func (a *Adviser) warnOfRelease(w *warnings, target, kind string) {
+	if !a.HasNoAgents && !a.Target(target).ReportOnly {
+		w.add(fmt.Sprintf("if agents enforce %s, they can release a deleted Node's lock without asking; to stop them, annotate its %s "+
+			"with %s, which also hides it from the scan until you remove the annotation", a.Target(target).Argument, kind, keepSetting))
+	}
 }
 
 // forLocks returns the advice for the node's locks, and for its stale items in other targets that need their own sweep. The
@@ -125,7 +140,7 @@ func (a *Adviser) forLocksOfDownNode(node *scan.Node) (locks []Advice) {
 		var text string
 		switch {
 		case isRenamed && !node.MayServeAPI:
-			conditions := []string{ControlPlaneIsComplete, node.RenamedTo + " is Ready and needs no further restart"}
+			conditions := []string{controlPlaneIsComplete, node.RenamedTo + " is Ready and needs no further restart"}
 			text = "Unless the hostname is restored, the machine will never give up its lock. " + releaseAfter(conditions, lock+" by hand: "+byHand+".")
 		case node.ControlPlane:
 			text = "Keep " + lock + " until the machine of " + node.Name + " is repaired or replaced, " +
@@ -134,7 +149,7 @@ func (a *Adviser) forLocksOfDownNode(node *scan.Node) (locks []Advice) {
 			text = "Keep " + lock + ", and repair " + node.Name + ". Its machine is on, so it may still be using the lock."
 		default:
 			conditions := []string{
-				ControlPlaneIsComplete,
+				controlPlaneIsComplete,
 				"the lock's next holder would not fail in the same way, for example because of a bad update",
 				"you want to keep the Node " + node.Name + ", which you will have to uncordon yourself after its repair",
 			}
@@ -158,10 +173,10 @@ func release(node *scan.Node, item *scan.Item, name string) string {
 	if node.ControlPlane {
 		membership = node.Name + " was a member, so replace it first"
 	}
-	conditions := []string{ControlPlaneIsComplete + ". " + membership}
+	conditions := []string{controlPlaneIsComplete + ". " + membership}
 	if isRemovedIfNode(item) && !wasNode(node, name) {
 		conditions = append(conditions, name+" was a node of this cluster. If not, someone may have taken the lock by hand, so ask them")
 	}
-	conditions = append(conditions, "the machine of "+node.Name+" is gone, and not rebooting", NoBadUpdateAwaits)
+	conditions = append(conditions, "the machine of "+node.Name+" is gone, and not rebooting", noBadUpdateAwaits)
 	return releaseAfter(conditions, phrase.List(locks, maxListedNames)+":")
 }

@@ -33,13 +33,13 @@ func Covers(wide, narrow *status.Target) bool {
 		sets.New(wide.IgnoreOwnerKinds...).HasAll(narrow.IgnoreOwnerKinds...)
 }
 
-// IsCopyOf reports whether a user's target is an adapted copy of a preset's target, under the same name or another.
-func IsCopyOf(own, preset *status.Target) bool {
+// isCopyOf reports whether a user's target is an adapted copy of a preset's target, under the same name or another.
+func isCopyOf(own, preset *status.Target) bool {
 	return own.Name == preset.Name || Covers(preset, own) || Covers(own, preset)
 }
 
-// Overlaps reports whether two targets can read the same entry or object, whatever else each of them reads.
-func Overlaps(a, b *status.Target) bool {
+// overlaps reports whether two targets can read the same entry or object, whatever else each of them reads.
+func overlaps(a, b *status.Target) bool {
 	if a.Resource.GroupResource() != b.Resource.GroupResource() || a.Kind() != b.Kind() {
 		return false
 	}
@@ -60,10 +60,10 @@ func narrows(selector, other string) bool {
 	return other == "" || strings.HasPrefix(selector+",", other+",")
 }
 
-// CommonTarget returns a target that removes only what both a preset's target and a copy of it would. It returns false if neither
+// commonTarget returns a target that removes only what both a preset's target and a copy of it would. It returns false if neither
 // Covers the other, unless the copy removes nothing. ownDefault is the grace period of the copy's configuration, which a sweep without
 // --config ignores.
-func CommonTarget(own, preset status.Target, ownDefault time.Duration) (status.Target, bool) {
+func commonTarget(own, preset status.Target, ownDefault time.Duration) (status.Target, bool) {
 	common := own
 	switch {
 	case own.ReportOnly:

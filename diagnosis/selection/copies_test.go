@@ -60,20 +60,20 @@ func TestCommonTargetExceedsNeither(t *testing.T) {
 	const fields = "resource: {group: example.com, version: v1, resource: widgets}, paths: [{path: status.nodes}], "
 	preset := parseTarget(t, "entries", fields+"namespace: a, gracePeriod: 1h, lock: true")
 
-	common, ok := CommonTarget(parseTarget(t, "entries", fields+"trusted: true, gracePeriod: 1s"), preset, time.Minute)
+	common, ok := commonTarget(parseTarget(t, "entries", fields+"trusted: true, gracePeriod: 1s"), preset, time.Minute)
 	framework.Equal(t, []bool{ok, common.Namespace == "a", common.Trusted, common.Lock}, []bool{true, true, false, true})
 
-	common, _ = CommonTarget(parseTarget(t, "entries", fields+"namespace: a, names: [b], gracePeriod: 1s"), preset, time.Minute)
+	common, _ = commonTarget(parseTarget(t, "entries", fields+"namespace: a, names: [b], gracePeriod: 1s"), preset, time.Minute)
 	framework.Equal(t, []bool{len(common.Names) == 1, common.GracePeriod == time.Hour, common.Lock}, []bool{true, true, true})
 
 	preset.GracePeriod = time.Minute
-	common, _ = CommonTarget(parseTarget(t, "entries", fields+"gracePeriod: 30m"), preset, time.Minute)
+	common, _ = commonTarget(parseTarget(t, "entries", fields+"gracePeriod: 30m"), preset, time.Minute)
 	framework.Equal(t, common.GracePeriod, 30*time.Minute)
 
 	preset.ReportOnly = true
-	common, _ = CommonTarget(parseTarget(t, "entries", fields+"namespace: a"), preset, time.Minute)
+	common, _ = commonTarget(parseTarget(t, "entries", fields+"namespace: a"), preset, time.Minute)
 	framework.Equal(t, common.ReportOnly, true)
 
-	_, ok = CommonTarget(parseTarget(t, "entries", fields+"namespace: b"), preset, time.Minute)
+	_, ok = commonTarget(parseTarget(t, "entries", fields+"namespace: b"), preset, time.Minute)
 	framework.Equal(t, ok, false)
 }

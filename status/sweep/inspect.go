@@ -17,7 +17,7 @@ import (
 const (
 	// maxFailedResources is the number of unavailable resources after which forEachKey starts no more.
 	maxFailedResources = 5
-	// concurrentKeys hides the latency of a distant API server. More would make the patches of a slow one time out.
+	// concurrentKeys hides the latency of a distant API server.
 	concurrentKeys = 4
 )
 

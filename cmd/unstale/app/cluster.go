@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 
@@ -16,6 +15,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/diagnosis/selection"
 	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
@@ -25,26 +25,18 @@ import (
 
 // cluster holds the dependencies of the commands that evaluate targets.
 type cluster struct {
+	*selection.Selection
 	cmd      *cobra.Command
 	opts     *targetOptions
 	cfg      *config.Config
 	client   *kube.Client
-	discover func() (*apiResources, error) // performs API discovery once, and caches the result
+	discover func() (*selection.API, error) // performs API discovery once, and caches the result
 	progress *printer.Progress
 
-	// These are empty with --config. See mergedTargets.
-	agentConfigs   []*agentConfig
-	agentTargets   map[string]agentTarget
-	omittedTargets map[*agentConfig][]string
-
-	namesTargets bool                  // the arguments name targets
-	targets      []status.Target       // selected by the arguments and flags
-	unserved     map[string]error      // by resource or group: why built-in targets were left out
-	tracker      *liveness.Tracker     // knows which Nodes and agents exist; empty until it is loaded or started
-	agents       *liveness.AgentSource // nil if the configuration disables the SweepReport
-	warnings     []string              // printed with the result
-
-	agentsWarning sync.Once // see refreshAgentsOrWarn
+	tracker    *liveness.Tracker     // knows which Nodes and agents exist; empty until it is loaded or started
+	agents     *liveness.AgentSource // nil if the configuration disables the SweepReport
+	agentsOnce sync.Once             // see readAgents
+	agentsErr  error
 }
 
 // connect selects the targets that the arguments name, or all targets.
@@ -60,14 +52,14 @@ func (o *targetOptions) connect(cmd *cobra.Command, args []string) (*cluster, er
 	}
 
 	c := &cluster{
-		cmd:      cmd,
-		opts:     o,
-		cfg:      cfg,
-		client:   client,
-		discover: sync.OnceValues(func() (*apiResources, error) { return discoverAPI(cmd.Context(), client) }),
-		progress: printer.NewProgress(cmd.ErrOrStderr()),
-		unserved: map[string]error{},
-		tracker:  liveness.NewTracker(client, nil),
+		Selection: &selection.Selection{Config: describeConfig(cfg, o.configFile), NamesTargets: len(args) > 0, Nodes: o.nodes, Scope: o.scope()},
+		cmd:       cmd,
+		opts:      o,
+		cfg:       cfg,
+		client:    client,
+		discover:  sync.OnceValues(func() (*selection.API, error) { return discoverAPI(cmd.Context(), client) }),
+		progress:  printer.NewProgress(cmd.ErrOrStderr()),
+		tracker:   liveness.NewTracker(client, nil),
 	}
 	if name := cfg.Report.Name; name == v1alpha1.DefaultReportName {
 		// Read all reports, because the agents may run with another configuration than the CLI.
@@ -78,14 +70,13 @@ func (o *targetOptions) connect(cmd *cobra.Command, args []string) (*cluster, er
 	if err := c.selectTargets(args); err != nil {
 		exit, _ := errors.AsType[*exitError](err)
 		isUsage := exit != nil && exit.code == exitUsage
-		if isUsage && len(args) > 0 && c.refreshAgents(cmd.Context()) == nil { // an argument may name one of their targets
+		if isUsage && len(args) > 0 && c.readAgents() == nil { // an argument may name one of their targets
 			for _, unknown := range c.unknownTargets() {
 				err = usageErrorf("%w\nNote: %s", err, unknown)
 			}
 		}
 		return nil, err
 	}
-	c.namesTargets = len(args) > 0
 	return c, nil
 }
 
@@ -105,18 +96,16 @@ func (c *cluster) refreshAgents(ctx context.Context) error {
 	return c.agents.Refresh(ctx)
 }
 
-// refreshAgentsOrWarn passes only a command's first failure to warn. Comparing the texts would not do, because they include
-// the age of a heartbeat.
-func (c *cluster) refreshAgentsOrWarn(ctx context.Context, warn func(error)) {
-	if err := c.refreshAgents(ctx); err != nil && ctx.Err() == nil {
-		c.agentsWarning.Do(func() { warn(err) })
-	}
+// readAgents calls refreshAgents only once, which is enough for a command that removes nothing. adviser reports the error.
+func (c *cluster) readAgents() error {
+	c.agentsOnce.Do(func() { c.agentsErr = c.refreshAgents(c.cmd.Context()) })
+	return c.agentsErr
 }
 
 // loadTracker populates the tracker without a watch, which is enough for a command that removes nothing.
 func (c *cluster) loadTracker(ctx context.Context) {
 	c.tracker.Load(ctx)
-	c.refreshAgentsOrWarn(ctx, c.addWarning)
+	_ = c.readAgents()
 }
 
 // startTracker waits up to one request timeout for the watch to sync. It fails only if the watch is forbidden. Other
@@ -135,25 +124,17 @@ func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 		return nil, fmt.Errorf("cannot sweep: %w", kube.Explain(err, status.NodeRules()...))
 	}
 
-	c.refreshAgentsOrWarn(ctx, c.addWarning)
+	c.agentsErr = c.refreshAgents(ctx) // the wait can have been long
 	return stop, nil
 }
 
-func (c *cluster) addWarning(err error) {
-	if !slices.Contains(c.warnings, err.Error()) {
-		c.warnings = append(c.warnings, err.Error())
-	}
-}
+// planOptions holds the settings of a sweep.Plan.
+type planOptions struct{ skipOverLimit, omitLive bool }
 
-type planOptions struct {
-	skipOverLimit bool // see sweep.Plan
-	listsLive     bool // the output lists the live items, instead of counting them
-}
-
-func (c *cluster) buildPlan(ctx context.Context, targets []status.Target, opts planOptions) (*sweep.Plan, error) {
+func (c *cluster) buildPlan(targets []status.Target, opts planOptions) (*sweep.Plan, error) {
 	defer c.progress.Clear()
-	plan := sweep.NewPlan(c.client, c.tracker)
-	plan.SkipOverLimit, plan.OmitLive = opts.skipOverLimit, !opts.listsLive
+	ctx, plan := c.cmd.Context(), sweep.NewPlan(c.client, c.tracker)
+	plan.SkipOverLimit, plan.OmitLive = opts.skipOverLimit, opts.omitLive
 	for i, target := range targets {
 		c.progress.Status("Reading target %d of %d: %s", i+1, len(targets), target.Name)
 		if err := plan.Add(ctx, target); err != nil {
@@ -163,13 +144,13 @@ func (c *cluster) buildPlan(ctx context.Context, targets []status.Target, opts p
 	return plan, ctx.Err()
 }
 
-func (c *cluster) newHeader(kind string) printer.Header {
-	scope := c.opts.scope()
+func (c *cluster) newHeader(kind string, warnings []string) printer.Header {
 	header := c.opts.newHeader(kind, c.client.Config().Host)
-	header.Namespace = scope.Namespace
-	header.LabelSelector = scope.LabelSelector
-	header.AgentConfigurations = c.agentConfigSources()
-	header.Warnings = append(c.unknownTargets(), c.warnings...)
+	header.Namespace, header.LabelSelector = c.Scope.Namespace, c.Scope.LabelSelector
+	header.AgentConfigurations, header.Warnings = c.AddedSources(), warnings
+	if !c.NamesTargets {
+		header.Warnings = append(c.unknownTargets(), warnings...)
+	}
 	return header
 }
 
@@ -195,27 +176,6 @@ func checkReports(reports []status.TargetReport) error {
 		}
 	}
 	return incompleteError(problems)
-}
-
-// checkInstalled fails if the cluster serves the resource of no target, and a typo could be the cause. state returns the
-// state of an element of c.targets.
-func (c *cluster) checkInstalled(state func(i int) status.State) error {
-	var own []string
-	var source string
-	for i, target := range c.targets {
-		if state(i) != status.NotInstalled {
-			return nil
-		}
-		if !target.FromPreset {
-			own = append(own, target.Resource.GroupResource().String())
-			_, source = c.configOf(target.Name)
-		}
-	}
-	if len(own) == 0 || (c.opts.configFile == "" && !c.namesTargets) {
-		return nil
-	}
-	return fmt.Errorf("no target was checked, because the cluster does not serve %s; check the context, and the spelling in %s",
-		strings.Join(own, ", "), source)
 }
 
 // incompleteError lists the first problems of targets, and returns nil if there are none.

@@ -149,8 +149,8 @@ func (o *targetOptions) targetNames(cmd *cobra.Command) []string {
 	}
 	if client, err := o.apiClient(cmd); err == nil {
 		reports, _ := client.FindReports(cmd.Context(), "")
-		for _, agents := range o.readAgentConfigs(cmd, reports...) {
-			for _, target := range agents.ownTargets() {
+		for _, release := range o.readReleases(cmd, reports...) {
+			for _, target := range release.OwnTargets() {
 				names = append(names, target.Name)
 			}
 		}

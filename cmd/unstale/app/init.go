@@ -62,7 +62,7 @@ func runInit(cmd *cobra.Command, resourceNames []string, o *targetOptions, outpu
 	}
 	var resources []kube.APIResource
 	for _, name := range resourceNames {
-		resource, err := api.resolve(name, nil)
+		resource, err := resolveResource(api, name, nil)
 		if err != nil {
 			return err
 		}

@@ -69,14 +69,15 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 	if err != nil {
 		return err
 	}
+	warnings := c.adviser().Warnings
 	for _, target := range result.Targets {
 		// A preset's paths are right, but empty until the product is installed and writes per-node state.
 		if _, isPreset := config.PresetForTarget(target.Name); !isPreset && !target.State.Failed() && target.Message != "" {
-			c.addWarning(fmt.Errorf("target %s: %s", target.Name, target.Message))
+			warnings = append(warnings, fmt.Sprintf("target %s: %s", target.Name, target.Message))
 		}
 	}
 
-	summary := o.newOutput(c, "Scan", result)
+	summary := o.newOutput(c, "Scan", result, warnings)
 	summary.Hints = c.scanHints(result, summary.Wide)
 	if err := printer.Print(cmd.OutOrStdout(), o.output, &summary); err != nil {
 		return err
@@ -90,7 +91,7 @@ func runScan(cmd *cobra.Command, o *scanOptions) error {
 	case len(result.NotChecked) > 0:
 		return errors.New("the result is incomplete, because not all resources could be read")
 	}
-	return c.checkAgentTargets()
+	return advice.CheckAgentTargets(c.Selection, c.freshReports())
 }
 
 // reviewLock describes the command that the scan, plan and sweep all suggest for a target that is swept only by name.
@@ -128,32 +129,32 @@ func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, error) {
 	opts := scan.Options{
 		Scope:      o.scope(),
 		Node:       node,
-		Resources:  api.served,
-		Unreadable: maps.Clone(c.unserved),
-		Targets:    c.targets,
+		Resources:  api.Served,
+		Unreadable: maps.Clone(c.Unserved),
+		Targets:    c.Targets,
 		ReportOnly: reportOnlyTargets(),
 		Tracker:    c.tracker,
 		OnProgress: func(done, total int) { c.progress.Status("Searched %d of %d resource types", done, total) },
 	}
-	for group, err := range api.failed {
+	for group, err := range api.Failed {
 		// A target in any other group fails by itself, and the other groups are not searched.
 		if kube.IsCustomGroup(group) {
 			opts.Unreadable[group] = err
 		}
 	}
 	for _, name := range o.exclude {
-		if api.failed[name] != nil {
+		if api.Failed[name] != nil {
 			delete(opts.Unreadable, name)
 			continue
 		}
-		resource, err := api.resolve(name, nil)
+		resource, err := resolveResource(api, name, nil)
 		if err != nil {
 			return nil, err
 		}
 		opts.Exclude = append(opts.Exclude, resource)
 	}
 
-	c.refreshAgentsOrWarn(c.cmd.Context(), c.addWarning)
+	_ = c.readAgents()
 	adviser := c.adviser()
 	opts.Reports = adviser.Reports
 	result, err := scan.Cluster(c.cmd.Context(), c.client, opts)
@@ -164,8 +165,8 @@ func (o *scanOptions) scan(c *cluster, node string) (*scan.Result, error) {
 	return result, nil
 }
 
-func (o *scanOptions) newOutput(c *cluster, kind string, result *scan.Result) printer.Scan {
-	return printer.Scan{Header: c.newHeader(kind), Result: result, Wide: o.output == printer.Wide, Now: time.Now()}
+func (o *scanOptions) newOutput(c *cluster, kind string, result *scan.Result, warnings []string) printer.Scan {
+	return printer.Scan{Header: c.newHeader(kind, warnings), Result: result, Wide: o.output == printer.Wide, Now: time.Now()}
 }
 
 // checkCoverage returns an error if an empty result could be mistaken for a clean cluster.
@@ -179,7 +180,7 @@ func (c *cluster) checkCoverage(result *scan.Result) error {
 			failed = append(failed, fmt.Sprintf("%s is %s", target.Name, target.State))
 		}
 	}
-	return cmp.Or(incompleteError(failed), c.checkInstalled(func(i int) v1alpha1.State { return result.Targets[i].State }))
+	return cmp.Or(incompleteError(failed), advice.CheckInstalled(c.Selection, func(i int) v1alpha1.State { return result.Targets[i].State }))
 }
 
 // reportOnlyTargets returns the targets that the presets only report.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/sweep"
@@ -109,11 +110,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	request := sweep.Request{Reviewed: !o.yes, NamesTargets: len(args) > 0, MaxStale: int(maxStale), DefaultGracePeriod: c.cfg.GracePeriod.Duration}
-	included, tooSlow, shortened := request.Select(c.targets)
-	for _, target := range shortened {
-		c.addWarning(fmt.Errorf("with --node, the sweep of %s waits for %s instead of %s; make sure that the machine is gone, and not rebooting",
-			config.ArgumentFor(&target), request.DefaultGracePeriod, target.GracePeriod))
-	}
+	included, tooSlow, shortened := request.Select(c.Targets)
 
 	// A real sweep needs watches, to notice a node that comes back during the grace period.
 	if o.isDryRun() {
@@ -126,46 +123,37 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 		defer stop()
 	}
 
-	plan, skipped, err := o.buildAndPrintPlan(c, included, tooSlow)
+	skipped, err := c.buildPlan(tooSlow, planOptions{skipOverLimit: o.yes, omitLive: true})
 	if err != nil {
 		return err
 	}
+	// A user who reviews the plan may approve more removals than maxStale allows. With --yes, there is no review.
+	plan, err := c.buildPlan(included, planOptions{skipOverLimit: o.yes, omitLive: !o.showAll && !o.output.IsStructured()})
+	if err != nil {
+		return err
+	}
+	review := &advice.Plan{
+		Selection: c.Selection, Adviser: c.adviser(), Planned: plan, Tracker: c.tracker,
+		IsSweep: true, Skipped: skipped.Reports, Shortened: shortened,
+	}
+	warnings := review.Warnings()
+	out, format := o.planOutput(cmd)
+	printed := &printer.Plan{Header: c.newHeader("Plan", warnings), Targets: plan.Reports, OverLimit: plan.OverLimit, ShowAll: o.showAll}
+	printed.Hints = c.lockHints(review)
+	if err := printed.Print(out, cmd.ErrOrStderr(), format); err != nil {
+		return err
+	}
+
 	if o.isDryRun() {
 		err = checkReports(plan.Reports)
 	} else {
-		err = o.confirmAndExecute(c, plan, skipped)
+		err = o.confirmAndExecute(c, c.newHeader("Sweep", warnings), plan, skipped.Reports)
 	}
-	if len(skipped) == 0 {
-		err = cmp.Or(err, c.checkInstalled(func(i int) status.State { return plan.Reports[i].State }))
+	if len(tooSlow) == 0 {
+		err = cmp.Or(err, advice.CheckInstalled(c.Selection, func(i int) status.State { return plan.Reports[i].State }))
 	}
 	if n := len(plan.OverLimit); n > 0 && plan.SkipOverLimit {
 		err = errors.Join(err, fmt.Errorf("skipped %s because of maxStale; if the nodes were deleted on purpose, pass --max-stale=100%%", phrase.Count(n, "resource")))
 	}
 	return err
-}
-
-// buildAndPrintPlan also returns the reports of the skipped targets.
-func (o *sweepOptions) buildAndPrintPlan(c *cluster, included, skipped []status.Target) (*sweep.Plan, []status.TargetReport, error) {
-	skippedPlan, err := c.buildPlan(c.cmd.Context(), skipped, planOptions{skipOverLimit: o.yes})
-	if err != nil {
-		return nil, nil, err
-	}
-	for i, report := range skippedPlan.Reports {
-		if report.State.Failed() {
-			c.addWarning(fmt.Errorf("skipped %s (%s), because its grace period is %s", config.ArgumentFor(&skipped[i]), report.State, skipped[i].GracePeriod))
-		}
-	}
-	hints := c.explainSkippedLocks(skippedPlan.Reports)
-
-	// A user who reviews the plan may approve more removals than maxStale allows. With --yes, there is no review.
-	plan, err := c.buildPlan(c.cmd.Context(), included, planOptions{skipOverLimit: o.yes, listsLive: o.showAll || o.output.IsStructured()})
-	if err != nil {
-		return nil, nil, err
-	}
-	c.warnAbout(plan, skippedPlan.Reports...)
-	c.warnAboutBuiltinPresets(plan.Reports)
-
-	out, format := o.planOutput(c.cmd)
-	printed := &printer.Plan{Header: c.newHeader("Plan"), Targets: plan.Reports, OverLimit: plan.OverLimit, ShowAll: o.showAll, Hints: hints}
-	return plan, skippedPlan.Reports, printed.Print(out, c.cmd.ErrOrStderr(), format)
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -16,6 +17,8 @@ import (
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/diagnosis/advice"
+	"github.com/unstale/unstale/diagnosis/selection"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
@@ -24,9 +27,9 @@ import (
 )
 
 // confirmAndExecute returns nil and changes nothing if the user declines. An empty plan needs no approval.
-func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan, skipped []status.TargetReport) error {
+func (o *sweepOptions) confirmAndExecute(c *cluster, header printer.Header, plan *sweep.Plan, skipped []status.TargetReport) error {
 	result := &printer.Sweep{
-		Header:        c.newHeader("Sweep"),
+		Header:        header,
 		Approved:      plan.Tally.Total(),
 		ApprovedKinds: plan.Tally,
 		// executePlan replaces Targets with the outcome, which the output compares with Planned.
@@ -75,12 +78,15 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 	}
 
 	var removed atomic.Int64
+	var agentsWarning sync.Once // comparing the texts would not do, because they include the age of a heartbeat
 	c.progress.Status("Verifying %s", printer.Describe(plan.Tally))
 	result.Targets, err = plan.Execute(c.cmd.Context(), sweep.ExecuteOptions{
 		Undo:      undoLog,
 		BatchSize: o.batchSize,
 		BeforePass: func(ctx context.Context) {
-			c.refreshAgentsOrWarn(ctx, func(err error) { c.progress.Printf("Warning: %v", err) })
+			if err := c.refreshAgents(ctx); err != nil && ctx.Err() == nil && c.agentsErr == nil {
+				agentsWarning.Do(func() { c.progress.Printf("Warning: %v", err) })
+			}
 		},
 		Wait: c.countDown,
 		OnRemoved: func(report *status.TargetReport) {
@@ -191,18 +197,18 @@ func (o *sweepOptions) printResult(c *cluster, result *printer.Sweep, skipped []
 
 // checkNodesSwept fails if a sweep with --node has left state that was not meant to stay.
 func (c *cluster) checkNodesSwept(reports []status.TargetReport) error {
-	if len(c.opts.nodes) == 0 {
+	if len(c.Nodes) == 0 {
 		return nil
 	}
 	var problems []string
-	for _, node := range c.opts.nodes {
+	for _, node := range c.Nodes {
 		if o := c.tracker.Lookup(node); o.Exists() {
 			problems = append(problems, "the Node "+o.Node+" exists")
 		}
 	}
 	for _, report := range reports {
-		problem := describeRemaining(&report, c.opts.nodes)
-		if problem != "" && (report.State.Failed() || !c.target(report.Target).ReportOnly) {
+		problem := describeRemaining(&report, c.Nodes)
+		if problem != "" && (report.State.Failed() || !c.Target(report.Target).ReportOnly) {
 			problems = append(problems, problem)
 		}
 	}
@@ -220,4 +226,27 @@ func describeRemaining(report *status.TargetReport, nodes []string) string {
 		return report.Target + " still has " + printer.Describe(left)
 	}
 	return ""
+}
+
+// describeStateInAgentTargets returns a problem for each of the agents' own targets that has state of the nodes in --node. A sweep of
+// those nodes has then not finished their cleanup, unless the user has chosen its targets.
+func (c *cluster) describeStateInAgentTargets() (problems []string) {
+	if c.NamesTargets {
+		return nil
+	}
+	for _, release := range c.Releases {
+		api, _ := c.discover() // selectTargets has cached the result
+		own := selection.Selection{Targets: release.OwnTargets(), Nodes: c.Nodes, Scope: c.Scope}
+		own.Restrict(api)
+		plan, err := c.buildPlan(slices.DeleteFunc(own.Targets, func(t status.Target) bool { return t.ReportOnly }), planOptions{omitLive: true})
+		if err != nil {
+			return append(problems, err.Error())
+		}
+		for _, report := range plan.Reports {
+			if problem := describeRemaining(&report, c.Nodes); problem != "" {
+				problems = append(problems, problem+" (pass "+advice.ConfigFlag(release)+")")
+			}
+		}
+	}
+	return problems
 }

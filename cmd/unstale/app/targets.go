@@ -2,8 +2,8 @@ package app
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -12,11 +12,11 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/selection"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/liveness"
-	"github.com/unstale/unstale/status/sweep"
 )
 
 const nodesFlagUsage = "Limit the command to this `node`, and trust that it was a Node"
@@ -72,12 +72,6 @@ func (o *targetOptions) parseNodes() error {
 	return nil
 }
 
-// nodeMatcher returns a function that reports whether a key is a node's name, an alias, or a truncated form.
-func nodeMatcher(tracker *liveness.Tracker, node string) func(key string) bool {
-	isAlias := tracker.Matcher(node)
-	return func(key string) bool { return isAlias(key) || (&status.Item{Node: key}).IsTruncationOf(node) }
-}
-
 // scope returns the scope that the flags select. It ignores the namespace of the kubeconfig context, because the state
 // of a node is spread over all namespaces.
 func (o *targetOptions) scope() scan.Scope {
@@ -95,29 +89,14 @@ func (o *targetOptions) loadConfig(cmd *cobra.Command) (*config.Config, error) {
 	return o.readConfig(cmd, o.configFile)
 }
 
-type apiResources struct {
-	served []kube.APIResource
-	failed map[string]error // the API groups whose discovery failed
-}
-
-// find returns the resource of a target, and whether the cluster serves it in any version.
-func (a *apiResources) find(target *status.Target) (kube.APIResource, bool) {
-	for _, resource := range a.served {
-		if resource.GroupResource() == target.Resource.GroupResource() {
-			return resource, true
-		}
-	}
-	return kube.APIResource{}, false
-}
-
-// resolve returns the resource that an argument names. alternatives holds the presets and targets that the argument could also
+// resolveResource returns the resource that an argument names. alternatives holds the presets and targets that the argument could also
 // have named. The error may suggest a resource, or one of those.
-func (a *apiResources) resolve(name string, alternatives []string) (kube.APIResource, error) {
+func resolveResource(api *selection.API, name string, alternatives []string) (kube.APIResource, error) {
 	expected := "a resource"
 	if len(alternatives) > 0 {
 		expected = "a preset, a target or a resource"
 	}
-	for _, r := range a.served {
+	for _, r := range api.Served {
 		if r.HasName(name) {
 			return r, nil
 		}
@@ -131,15 +110,15 @@ func (a *apiResources) resolve(name string, alternatives []string) (kube.APIReso
 	return kube.APIResource{}, usageErrorf("%s is not %s of this cluster%s", printer.Quote(name), expected, suggestion)
 }
 
-func discoverAPI(ctx context.Context, client *kube.Client) (*apiResources, error) {
+func discoverAPI(ctx context.Context, client *kube.Client) (*selection.API, error) {
 	served, failed, err := client.PreferredResources(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("discover API resources: %w", kube.Explain(err))
 	}
-	return &apiResources{served: served, failed: failed}, nil
+	return &selection.API{Served: served, Failed: failed}, nil
 }
 
-// selectTargets sets c.targets, restricted to the scope. Without arguments, it selects all targets of --config, or else
+// selectTargets sets c.Targets, restricted to the scope. Without arguments, it selects all targets of --config, or else
 // the presets whose resources are installed and the agents' own targets.
 func (c *cluster) selectTargets(args []string) error {
 	if _, err := labels.Parse(c.opts.labelSelector); err != nil {
@@ -148,50 +127,46 @@ func (c *cluster) selectTargets(args []string) error {
 	if err := c.opts.parseNodes(); err != nil {
 		return err
 	}
-	scope := c.opts.scope()
-	if err := c.checkNamespace(scope.Namespace); err != nil {
+	if err := c.checkNamespace(c.Scope.Namespace); err != nil {
 		return err
 	}
 
 	// Discovery is needed only to tell which resources are installed, or which are cluster-scoped.
-	onlyInstalled := len(args) == 0 && c.opts.configFile == ""
-	api := &apiResources{}
+	api := &selection.API{}
 	var err error
-	if onlyInstalled || scope.Namespace != "" {
+	if c.CoversInstalled() || c.Scope.Namespace != "" {
 		if api, err = c.discover(); err != nil {
 			return err
 		}
 	}
 
-	targets := c.cfg.StatusTargets()
 	if c.opts.configFile == "" {
-		_ = c.refreshAgents(c.cmd.Context()) // a later refresh reports the error
-		c.agentConfigs = c.opts.readAgentConfigs(c.cmd, c.agents.Reports()...)
-		merged := addAgentTargets(targets, c.agentConfigs)
-		targets, c.agentTargets, c.omittedTargets = merged.all, merged.added, merged.omitted
+		_ = c.readAgents()
+		c.Releases = c.opts.readReleases(c.cmd, c.agents.Reports()...)
 	}
-	if targets, err = c.resolveArguments(args, targets); err != nil {
-		return err
+	c.Merge()
+	if c.NamesTargets {
+		var named []status.Target
+		for _, arg := range args {
+			matches, err := c.resolveArgument(arg)
+			if err != nil {
+				return err
+			}
+			named = selection.AppendNew(named, matches...)
+		}
+		c.Targets = named
 	}
 	if c.opts.removes && c.opts.configFile == "" {
-		if targets, err = c.limitSweep(targets, len(args) > 0); err != nil {
-			return err
+		c.LimitToPresets()
+		for _, release := range c.Releases {
+			if c.NamesTargets && len(c.Targets) == 0 && len(release.Excluded) > 0 {
+				return usageErrorf("%w", errors.New(advice.DescribeExcludedTargets(release)))
+			}
 		}
 	}
-
-	targets, outside := restrictToScope(targets, scope, api)
-	if len(args) > 0 {
-		for _, name := range outside {
-			c.addWarning(fmt.Errorf("target %s was skipped, because it is outside namespace %s", name, scope.Namespace))
-		}
-	}
-	if onlyInstalled {
-		targets = c.selectInstalled(targets, api)
-	}
-	for _, target := range targets {
-		target.Trusted = target.Trusted || c.opts.trusted
-		target.Nodes = c.opts.nodes
-		c.targets = append(c.targets, target)
+	c.Restrict(api)
+	for i := range c.Targets {
+		c.Targets[i].Trusted = c.Targets[i].Trusted || c.opts.trusted
 	}
 	return nil
 }
@@ -208,64 +183,10 @@ func (c *cluster) checkNamespace(name string) error {
 	return nil
 }
 
-// restrictToScope returns the targets that can have objects in the scope, limited to it, and the names of the others.
-func restrictToScope(targets []status.Target, scope scan.Scope, api *apiResources) (inside []status.Target, outside []string) {
-	for _, target := range targets {
-		resource, served := api.find(&target)
-		if (!served || scope.Includes(resource)) && target.Restrict(scope.Namespace, scope.LabelSelector) {
-			inside = append(inside, target)
-		} else {
-			outside = append(outside, target.Name)
-		}
-	}
-	return inside, outside
-}
-
-// selectInstalled leaves out the presets' targets whose resources are not served. It records those that cannot be checked.
-func (c *cluster) selectInstalled(targets []status.Target, api *apiResources) (installed []status.Target) {
-	for _, target := range targets {
-		resource, served := api.find(&target)
-		switch version := target.Resource.Version; {
-		case !target.FromPreset: // it may have a typo, so its state is shown
-			installed = append(installed, target)
-		case !served && api.failed[target.Resource.Group] == nil: // after a failure, the resource may exist
-		case !served && target.ReportOnly: // nothing would be removed, so an aggregated API that is down must not fail a sweep
-			c.unserved[target.Resource.Group] = api.failed[target.Resource.Group]
-		case served && version != resource.Version && !slices.Contains(resource.OtherVersions, version):
-			c.unserved[resource.String()] = fmt.Errorf("its preset needs version %s, which is not served", version)
-		default:
-			installed = append(installed, target)
-		}
-	}
-	return installed
-}
-
-// resolveArguments returns each configured target that the arguments name once, or all of them if there is no argument.
-func (c *cluster) resolveArguments(args []string, configured []status.Target) (named []status.Target, err error) {
-	if len(args) == 0 {
-		return configured, nil
-	}
-	for _, arg := range args {
-		matches, err := c.resolveArgument(arg, configured)
-		if err != nil {
-			return nil, err
-		}
-		for _, target := range matches {
-			if !slices.ContainsFunc(named, func(t status.Target) bool { return t.Name == target.Name }) {
-				named = append(named, target)
-			}
-		}
-	}
-	return named, nil
-}
-
 // resolveArgument tries an argument as the name of a target or a preset, and then as the name of an API resource.
-func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]status.Target, error) {
+func (c *cluster) resolveArgument(arg string) ([]status.Target, error) {
 	preset, isPreset := config.FindPreset(arg)
-	isNamed := func(t status.Target) bool { return t.Name == arg || slices.Contains(preset.TargetNames(), t.Name) }
-	matches := slices.DeleteFunc(slices.Clone(configured), func(t status.Target) bool {
-		return !isNamed(t) && !slices.ContainsFunc(c.agentTargets[t.Name].originals, isNamed)
-	})
+	matches := c.Named(append(preset.TargetNames(), arg))
 	if len(matches) > 0 {
 		return matches, nil
 	}
@@ -280,7 +201,7 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]sta
 	if err != nil {
 		return nil, err
 	}
-	resource, err := api.resolve(arg, slices.Concat(config.PresetNames(), c.cfg.TargetNames(), slices.Sorted(maps.Keys(c.agentTargets))))
+	resource, err := resolveResource(api, arg, slices.Concat(config.PresetNames(), c.cfg.TargetNames(), c.AddedNames()))
 	switch {
 	case err == nil:
 	case isPreset: // without --config, all presets are configured
@@ -291,7 +212,7 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]sta
 	default:
 		return nil, err
 	}
-	matches = slices.DeleteFunc(slices.Clone(configured), func(t status.Target) bool {
+	matches = slices.DeleteFunc(slices.Clone(c.Targets), func(t status.Target) bool {
 		return t.Resource.GroupResource() != resource.GroupResource()
 	})
 	switch {
@@ -303,19 +224,9 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target) ([]sta
 		return nil, usageErrorf("%s has no target for %s", c.opts.configFile, resource)
 	}
 
-	if err := checkDiscoverable(resource, c.opts.scope()); err != nil {
+	if err := checkDiscoverable(resource, c.Scope); err != nil {
 		return nil, err
 	}
 	return nil, usageErrorf("no preset covers %s; generate a configuration, review it, and pass it with --config:\n  %s",
 		resource, c.opts.suggestCommand(c.cmd, "init", resource.String()))
-}
-
-// target returns the selected target with the given name, which must exist.
-func (c *cluster) target(name string) *status.Target {
-	return &c.targets[slices.IndexFunc(c.targets, func(t status.Target) bool { return t.Name == name })]
-}
-
-func (c *cluster) isSweptOnlyByName(target *status.Target) bool {
-	cfg, _ := c.configOf(target.Name)
-	return sweep.IsSweptOnlyByName(target, cfg.GracePeriod.Duration)
 }

@@ -13,8 +13,11 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/diagnosis/advice"
+	"github.com/unstale/unstale/diagnosis/selection"
 	"github.com/unstale/unstale/internal/duration"
 	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
@@ -89,7 +92,7 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 
 	filter := &recordFilter{namespace: o.scope().Namespace}
 	for _, node := range o.nodes {
-		filter.nodes = append(filter.nodes, nodeMatcher(liveness.NewTracker(nil, nil), node)) // an empty Tracker sends no request
+		filter.nodes = append(filter.nodes, selection.NodeMatcher(liveness.NewTracker(nil, nil), node)) // an empty Tracker sends no request
 	}
 	var input *undoInput
 	if hasFile {
@@ -102,11 +105,19 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	reports, reportsErr := client.FindReports(cmd.Context(), "") // undo works without them
-	scope := o.selectScope(cmd, cfg, reports)
+	selected := selection.Selection{Config: describeConfig(cfg, o.configFile)}
+	if o.configFile == "" {
+		selected.Releases = o.readReleases(cmd, reports...)
+	}
 	if !hasFile {
-		if input, err = o.readHistory(cmd.Context(), client, scope, reports, filter); err != nil {
+		history, warnings := advice.ChooseHistory(cfg.Report.Name, selected.Releases)
+		if input, err = o.readHistory(cmd.Context(), client, history, reports, filter); err != nil {
 			return err
 		}
+		if o.configFile != "" {
+			warnings = o.findTargetsOutsideConfig(cmd, cfg, reports)
+		}
+		input.warnings = append(warnings, input.warnings...)
 	}
 
 	input.warnings = append(filter.describeLeftOut(), input.warnings...)
@@ -134,14 +145,15 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return fmt.Errorf("identify the cluster: %w", err)
 	}
+	targets, sources := selected.Restorable(config.PresetOnlyReports)
 	plan := undo.NewPlan(cmd.Context(), client, input.records, undo.Options{
 		ClusterUID:         clusterUID,
-		Targets:            scope.targets,
+		Targets:            targets,
 		CreateObjects:      o.createObjects || !hasFile, // reviewObjects decides about those of the history
 		UnconfirmedObjects: input.unconfirmedObjects,
 	})
 	review := printer.Undo{Header: o.newHeader("Undo", client.Config().Host)}
-	review.AgentConfigurations = scope.sources
+	review.AgentConfigurations = sources
 	review.Warnings = slices.Concat(input.problems.Messages(), input.warnings, warnOfAgents(cmd.Context(), client, plan, reports, reportsErr))
 	if !hasFile {
 		o.reviewObjects(cmd, plan, &review)
@@ -270,9 +282,8 @@ func (o *undoOptions) readFile(cmd *cobra.Command, name string, selects func(*st
 }
 
 func (o *undoOptions) readHistory(
-	ctx context.Context, client *kube.Client, scope *undoScope, reports []*v1alpha1.SweepReport, filter *recordFilter,
+	ctx context.Context, client *kube.Client, report string, reports []*v1alpha1.SweepReport, filter *recordFilter,
 ) (*undoInput, error) {
-	report := scope.report
 	if report == "" {
 		return nil, usageErrorf("%s has an empty report.name, so its agents keep no history", o.configFile)
 	}
@@ -291,7 +302,6 @@ func (o *undoOptions) readHistory(
 		name:     fmt.Sprintf("the history of SweepReport %s since %s", report, since.UTC().Format(time.RFC3339)),
 		records:  history.Records,
 		problems: history.Problems,
-		warnings: scope.warnings,
 
 		unconfirmedObjects: history.UnconfirmedObjects,
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/undo"
 )
 
@@ -63,12 +64,7 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 		return err
 	}
 	adviser, found := c.adviser(), result.Nodes[0]
-	for _, item := range found.Items {
-		if advice.AgentsMayRelease(found, &item) {
-			c.warnAboutRelease(c.target(item.Target), item.Kind)
-		}
-	}
-	why := &printer.Why{Scan: o.newOutput(c, "Why", result), Node: node}
+	why := &printer.Why{Scan: o.newOutput(c, "Why", result, adviser.WarningsFor(found)), Node: node}
 	why.Advice, why.Recovery = adviser.ForLeftovers(result, node), adviser.AnnounceFor(found)
 	why.Advice = append(advice.ForReturnedNode(&found.Node), why.Advice...)
 	if found.State == stuck.Deleted || found.State == stuck.NotFound {
@@ -97,27 +93,35 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 // adviser returns an Adviser whose commands use the cluster and the targets of this one.
 func (c *cluster) adviser() *advice.Adviser {
 	targets := map[string]advice.Target{} // the advice asks several times for each item
-	for i := range c.targets {
-		targets[c.targets[i].Name] = c.describeTarget(&c.targets[i])
+	for i := range c.Targets {
+		targets[c.Targets[i].Name] = c.describeTarget(&c.Targets[i])
 	}
-	return &advice.Adviser{
-		Reports: c.freshReports(),
-		Target:  func(name string) advice.Target { return targets[name] },
-		Sweep:   func(args ...string) string { return c.opts.suggestCommand(c.cmd, "sweep", args...) },
-		Init:    func(resource string) string { return c.opts.suggestCommand(c.cmd, "init", resource) },
-		Kubectl: func(args []string) string { return c.opts.suggestKubectl(c.cmd, args) },
-		Quote:   shellQuote,
+	adviser := &advice.Adviser{
+		Reports:     c.freshReports(),
+		HasNoAgents: c.agents != nil && c.agents.FoundNoReport(),
+		Target:      func(name string) advice.Target { return targets[name] },
+		Sweep:       func(args ...string) string { return c.opts.suggestCommand(c.cmd, "sweep", args...) },
+		Init:        func(resource string) string { return c.opts.suggestCommand(c.cmd, "init", resource) },
+		Kubectl:     func(args []string) string { return c.opts.suggestKubectl(c.cmd, args) },
+		Quote:       shellQuote,
 	}
+	if c.agentsErr != nil {
+		adviser.Warnings = []string{c.agentsErr.Error()}
+	}
+	return adviser
 }
 
 func (c *cluster) describeTarget(target *status.Target) advice.Target {
 	preset, _ := config.PresetForTarget(target.Name)
+	cfg := c.ConfigOf(target.Name)
 	t := advice.Target{
 		Argument:        config.ArgumentFor(target),
-		ConfigFlag:      c.configFlagFor(target.Name),
 		Impact:          preset.Impact,
 		ReportOnly:      target.ReportOnly,
-		SweptOnlyByName: c.isSweptOnlyByName(target),
+		SweptOnlyByName: sweep.IsSweptOnlyByName(target, cfg.GracePeriod),
+	}
+	if cfg != &c.Config {
+		t.ConfigFlag = "--config=" + cfg.Source
 	}
 	// If the agents have made a target report-only, the manual step of its preset is about another target.
 	if target.FromPreset && target.ReportOnly == config.PresetOnlyReports(target.Name) {

@@ -10,7 +10,7 @@ var agentMutants = []mutant{
 	{"stop: a reload without a change keeps the grace period", simulation, "TestReloadWithoutChangeKeepsGracePeriod",
 		"agent/reload.go", "next.IsEquivalentTo(current)", "false"},
 	{"stop: a sweep says that the agents are paused", cli, "TestSweepSaysThatAgentsArePaused",
-		"cmd/unstale/app/plan.go", "len(paused) > 0 &&", "len(paused) < 0 &&"},
+		"diagnosis/advice/plan.go", "len(paused) > 0", "len(paused) < 0"},
 	{"stop: the deletion is announced with the taint", recovery, "TestWhatIsAnnounced",
 		"agent/noderecovery/decision.go", "if next == Taint {", "if false {"},
 	{"stop: paused agents announce nothing", simulation, "TestPausedAgentsAnnounceNothing",
