@@ -356,3 +356,29 @@ func newestFirst(records []status.UndoRecord) []*status.UndoRecord {
 		return cmp.Or(b.Time.Compare(a.Time), strings.Compare(content[a], content[b]))
 	})
 }
+
+// CountUnrestorable returns the number of removed entries that undo cannot put back: the finalizers of terminating resources,
+// and all entries of a resource whose deletion the sweep has completed.
+func CountUnrestorable(reports []status.TargetReport) (count int) {
+	others, deleted := map[string]int{}, sets.New[string]() // by the resource's UID
+	for _, report := range reports {
+		for _, r := range report.Resources {
+			for _, f := range r.Findings {
+				switch {
+				case !f.Removed:
+				case !r.Terminating || f.Path != document.FinalizersPath:
+					others[r.UID] += f.Entries
+				case f.Message == status.CompletesDeletion:
+					deleted.Insert(r.UID)
+					fallthrough
+				default:
+					count += f.Entries
+				}
+			}
+		}
+	}
+	for uid := range deleted {
+		count += others[uid]
+	}
+	return count
+}

@@ -13,7 +13,6 @@ import (
 
 	"go.uber.org/zap"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -21,7 +20,6 @@ import (
 	"github.com/unstale/unstale/diagnosis/selection"
 	"github.com/unstale/unstale/internal/sleep"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/undo"
 )
@@ -101,7 +99,7 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 		return err
 	}
 
-	result.Removed, result.Unrestorable = int(removed.Load()), countUnrestorable(result.Targets)
+	result.Removed, result.Unrestorable = int(removed.Load()), undo.CountUnrestorable(result.Targets)
 	if undoWriter.Empty() {
 		return nil
 	}
@@ -129,32 +127,6 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 	}
 	result.Hints = []printer.Hint{c.newHint(description, "undo", args...)}
 	return nil
-}
-
-// countUnrestorable returns the number of removed entries that undo cannot put back: the finalizers of terminating resources,
-// and all entries of a resource whose deletion the sweep has completed.
-func countUnrestorable(reports []status.TargetReport) (count int) {
-	others, deleted := map[string]int{}, sets.New[string]() // by the resource's UID
-	for _, report := range reports {
-		for _, r := range report.Resources {
-			for _, f := range r.Findings {
-				switch {
-				case !f.Removed:
-				case !r.Terminating || f.Path != document.FinalizersPath:
-					others[r.UID] += f.Entries
-				case f.Message == status.CompletesDeletion:
-					deleted.Insert(r.UID)
-					fallthrough
-				default:
-					count += f.Entries
-				}
-			}
-		}
-	}
-	for uid := range deleted {
-		count += others[uid]
-	}
-	return count
 }
 
 func (c *cluster) countDown(ctx context.Context, deadline time.Time) {

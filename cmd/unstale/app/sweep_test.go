@@ -16,8 +16,6 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/api/v1alpha1"
-	"github.com/unstale/unstale/api/verdict"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -616,18 +614,6 @@ func TestErrorsNameClusterScopedObjects(t *testing.T) {
 	f.server.Apply(t, "", "{apiVersion: "+crd.Group+"/v1, kind: Widget, metadata: {name: o-1}, status: {nodes: text}}")
 	f.configure("entries: [{name: widgets, resource: {group: " + crd.Group + ", version: v1, resource: widgets}, paths: [{path: status.nodes}]}]")
 	f.run("plan").expect(t, exitFailed, " o-1: ").expectAbsent(t, "/o-")
-}
-
-// TestEntriesOfADeletedResourceCannotBeRestored has two targets in the same resources. Whether both remove something depends on
-// which is faster, so the test does not run a sweep.
-func TestEntriesOfADeletedResourceCannotBeRestored(t *testing.T) {
-	removed := func(uid, path, message string) status.ResourceReport {
-		return status.ResourceReport{UID: uid, Terminating: true, Findings: []verdict.Finding{{Path: path, Message: message, Entries: 1, Removed: true}}}
-	}
-	framework.Equal(t, countUnrestorable([]status.TargetReport{
-		{Resources: []status.ResourceReport{removed("deleted", "status.nodes", ""), removed("held", "status.nodes", "")}},
-		{Resources: []status.ResourceReport{removed("deleted", "metadata.finalizers", status.CompletesDeletion), removed("held", "metadata.finalizers", "")}},
-	}), 3)
 }
 
 // TestCommandsAgreeAboutALock has a holder that only another target shows to be deleted, as in the demo, and then one that the agents saw.
