@@ -85,19 +85,3 @@ func CheckInstalled(s *selection.Selection, state func(i int) status.State) erro
 	return fmt.Errorf("no target was checked, because the cluster does not serve %s; check the context, and the spelling in %s",
 		strings.Join(own, ", "), source)
 }
-
-// ChooseHistory returns the SweepReport whose history undo reads, and warns of what that leaves out. configured is report.name.
-func ChooseHistory(configured string, releases []*selection.Release) (report string, warnings []string) {
-	report = configured
-	if len(releases) == 1 {
-		report = releases[0].Report.Name
-	}
-	for _, r := range releases {
-		if r.Report.Name != report {
-			warnings = append(warnings, fmt.Sprintf("the agents of SweepReport %s have a history of their own; to read that, pass %s", r.Report.Name, ConfigFlag(r)))
-		} else if len(r.Unknown) > 0 {
-			warnings = append(warnings, DescribeUnknownTargets(r))
-		}
-	}
-	return report, warnings
-}

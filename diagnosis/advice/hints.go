@@ -211,26 +211,29 @@ func AliasToReview(node *scan.Node, name string) string {
 	return ""
 }
 
-// HeldTargets returns the targets whose removals agents delay because of maxStale. A user can review and sweep them right away.
-func HeldTargets(report *v1alpha1.SweepReportStatus) []string {
-	return targetNames(report, func(result *v1alpha1.Result) bool { return result.State == v1alpha1.TooManyStale })
+// IsHeld reports whether agents delay the removals of a target because of maxStale. A user can review and sweep them right away.
+func IsHeld(result *v1alpha1.Result) bool { return result.State == v1alpha1.TooManyStale }
+
+// HasLargeObjects reports whether a target has objects that only a sweep can save and delete.
+func HasLargeObjects(result *v1alpha1.Result) bool {
+	return strings.Contains(result.Message, string(verdict.TooLargeForHistory))
 }
 
-// TargetsWithLargeObjects returns the names of the targets with objects that only a sweep can save and delete.
-func TargetsWithLargeObjects(report *v1alpha1.SweepReportStatus) []string {
-	return targetNames(report, func(result *v1alpha1.Result) bool {
-		return strings.Contains(result.Message, string(verdict.TooLargeForHistory))
-	})
-}
-
-func targetNames(report *v1alpha1.SweepReportStatus, matches func(*v1alpha1.Result) bool) (names []string) {
+// SweepOfTargets returns the arguments of a sweep of the agents' targets that match, or nil if none does. source is the value of
+// --config for the agents, if that is known. presets has the preset of each built-in target.
+func SweepOfTargets(report *v1alpha1.SweepReportStatus, matches func(*v1alpha1.Result) bool, source string, presets map[string]string) (args []string) {
 	for _, target := range report.Targets {
 		// Any agent can write the report, and must not add a flag to a command.
 		if matches(&target.Result) && len(validation.IsDNS1123Label(target.Name)) == 0 {
-			names = append(names, target.Name)
+			args = append(args, target.Name)
 		}
 	}
-	return names
+	// Even a target with a built-in name needs the agents' configuration, because it can be a copy that covers less.
+	hasOwnTarget := slices.ContainsFunc(args, func(name string) bool { return presets[name] == "" })
+	if hasOwnTarget || (len(args) > 0 && source != "") {
+		args = append(args, "--config="+cmp.Or(source, "FILE"))
+	}
+	return args
 }
 
 // NodeWithoutAgent returns the first node whose agent is missing, or "". state is that of the report.

@@ -2,7 +2,6 @@ package app
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -83,20 +82,13 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 			summary.Presets[target] = preset.Name
 		}
 	}
-	suggestSweep := func(description string, args []string) {
-		if len(args) == 0 {
-			return
+	suggestSweep := func(description string, matches func(*v1alpha1.Result) bool) {
+		if args := advice.SweepOfTargets(summary.Report, matches, configSourceOf(reports[0]), summary.Presets); len(args) > 0 {
+			summary.Hints = append(summary.Hints, printer.Hint{Description: description, Command: o.suggestCommand(cmd, "sweep", args...)})
 		}
-		// Even a target with a built-in name needs the agents' configuration, because it can be a copy that covers less.
-		if source := configSourceOf(reports[0]); source != "" {
-			args = append(args, "--config="+source)
-		} else if slices.ContainsFunc(args, func(name string) bool { return summary.Presets[name] == "" }) {
-			args = append(args, "--config=FILE")
-		}
-		summary.Hints = append(summary.Hints, printer.Hint{Description: description, Command: o.suggestCommand(cmd, "sweep", args...)})
 	}
-	suggestSweep("Review and approve the removals that are on hold", advice.HeldTargets(summary.Report))
-	suggestSweep("Save the objects that are too large for the history, and delete them", advice.TargetsWithLargeObjects(summary.Report))
+	suggestSweep("Review and approve the removals that are on hold", advice.IsHeld)
+	suggestSweep("Save the objects that are too large for the history, and delete them", advice.HasLargeObjects)
 	if node := advice.NodeWithoutAgent(summary.Report, summary.Reason); node != "" {
 		summary.Hints = append(summary.Hints, printer.Hint{Description: "Check the node of a missing agent", Command: o.suggestCommand(cmd, "why", node)})
 	}

@@ -205,18 +205,7 @@ func warnOfAgents(ctx context.Context, client *kube.Client, plan *undo.Plan, rep
 	if reportsErr != nil {
 		return []string{fmt.Sprintf("cannot check whether agents would remove this again (%v); if any are running, %s", reportsErr, remedy)}
 	}
-	enforced := sets.New[string]()
-	for _, report := range reports {
-		now := client.Now().Nearest(report.Status.LastHeartbeatTime.Time)
-		if state, _ := report.Status.State(now); state == v1alpha1.NoAgents {
-			continue
-		}
-		for _, target := range report.Status.Targets {
-			if target.Mode == status.Enforce {
-				enforced.Insert(target.Name)
-			}
-		}
-	}
+	enforced := advice.EnforcedTargets(reports, client.Now())
 	if enforced.Len() == 0 {
 		return nil
 	}

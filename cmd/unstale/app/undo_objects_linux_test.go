@@ -12,6 +12,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/undo"
 	"github.com/unstale/unstale/test/framework"
@@ -66,7 +67,7 @@ func TestObjectsFromHistoryNeedPrompt(t *testing.T) {
 // TestManyObjectsGoToFile runs the commands that undo prints in place of its question.
 func TestManyObjectsGoToFile(t *testing.T) {
 	f := newFixture(t)
-	crd, records := f.deleteWidgets(maxPromptedObjects + 1)
+	crd, records := f.deleteWidgets(advice.MaxPromptedObjects + 1)
 	f.createBackup(records...)
 
 	cmd := f.command("undo", "--since=1h", "--create-objects")

@@ -70,7 +70,7 @@ var agentMutants = []mutant{
 	{"history: undo names the records in other namespaces", cli, "TestUndoSaysWhatItLeavesOut",
 		"cmd/unstale/app/undo.go", "f.outsideNamespace++", ""},
 	{"history: undo warns of running agents", cli, "TestUndoWarnsOfRunningAgents",
-		"cmd/unstale/app/undo.go", "enforced.Insert(target.Name)", ""},
+		"diagnosis/advice/undo.go", "enforced.Insert(target.Name)", ""},
 	{"history: undo reads again after a lost response", cli, "TestUndoSurvivesLostResponses",
 		"status/undo/entries.go", " || kube.IsAmbiguous(lastPatchErr)", ""},
 	{"history: the oldest Removals are pruned", simulation, "TestHistoryStaysWithinItsBound",

@@ -78,7 +78,7 @@ var cliMutants = []mutant{
 	{"a reporter's old heartbeat does not show that its machine is on", cli, "TestWhyDuringIncident/agent",
 		"api/v1alpha1/helpers.go", "node != s.Reporter ||", "true ||"},
 	{"the sweep of a hold has the agents' configuration", cli, "TestSweepOfHoldUsesAgentsConfig",
-		"cmd/unstale/app/status.go", `args = append(args, "--config="+source)`, ""},
+		"diagnosis/advice/hints.go", `hasOwnTarget || (len(args) > 0 && source != "")`, `hasOwnTarget && source == ""`},
 	{"a plan without --config warns next to an outdated report too", cli, "TestPlanWarnsAboutPresetsThatAgentsLack",
 		"cmd/unstale/app/targets.go", "c.agents.Reports()", "c.agents.FreshReports()"},
 	{"a sweep without --config leaves the agents' own targets alone", cli, "TestCommandsAddTheAgentsTargets",
