@@ -66,7 +66,7 @@ type Target struct {
 func (a *Adviser) Annotate(result *scan.Result) {
 	cluster := Cluster{Complete: result.Complete, HasNodeRecovery: a.hasNodeRecovery()}
 	for _, n := range result.Nodes {
-		n.NextStep = a.withCommand(NextStep(&n.Node, n.Storage, cluster))
+		n.NextStep = a.withCommand(NextStep(n, cluster))
 		if hasLocksInStep(n) {
 			for _, lock := range a.forLocksOfDownNode(n) {
 				n.NextStep.Expect = strings.TrimSpace(n.NextStep.Expect + " " + lock.Text)

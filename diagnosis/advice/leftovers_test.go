@@ -36,7 +36,7 @@ func TestForLeftovers(t *testing.T) {
 		{name: "lock", items: unverifiedLock, commands: "sweep patch"},
 		{name: "lock and agent", node: stuck.Node{AgentRuns: true}, items: unverifiedLock, says: "agent is still running"},
 		{name: "machine", machine: true, says: "first end the machine"},
-		{name: "machine of a server", node: stuck.Node{ControlPlane: true}, machine: true, says: "etcd itself"},
+		{name: "machine of a server", node: stuck.Node{Facts: stuck.Facts{ControlPlane: true}}, machine: true, says: "etcd itself"},
 		{name: "machine with data", machine: true, storage: []storage.Finding{{Kept: true, Volume: &storage.LocalVolume{Claim: "shop/db"}}}, says: "claim shop/db is only on"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

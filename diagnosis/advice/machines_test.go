@@ -14,6 +14,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/yaml"
 
+	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -192,7 +193,7 @@ func TestEveryRuleSparesTheControlPlane(t *testing.T) {
 
 // checkEveryRule gives a rule that does not apply the worst step instead, so that the result holds whatever its conditions are.
 func checkEveryRule(t *testing.T, n stuck.Node, mustStayOn, mustAskEtcd bool) {
-	f := newFacts(&n, nil, Cluster{Complete: true})
+	f := newFacts(&scan.Node{Node: n}, Cluster{Complete: true})
 	worst := &stuck.Step{Action: stuck.DeleteMachine, Instruction: "Power it off."}
 	for i, r := range rules {
 		step := firstStep([]rule{{func(f *facts) *stuck.Step { return cmp.Or(r.step(f), worst) }, r.requirement}}, f)

@@ -21,7 +21,7 @@ import (
 func TestStepAfterMistakenDeletion(t *testing.T) {
 	stepFor := func(n stuck.Node) string {
 		n.Name, n.State = "w", stuck.Deleted
-		return stepText(NextStep(&n, nil, Cluster{Complete: true}))
+		return stepText(NextStep(&scan.Node{Node: n}, Cluster{Complete: true}))
 	}
 	withPods := func(n stuck.Node) string {
 		n.Pods = []stuck.Pod{{Name: "db-0"}}
@@ -65,8 +65,8 @@ func stepText(step *stuck.Step) string {
 // label, so the step must be the same for every Node.
 func TestStepAfterNodeHasReturned(t *testing.T) {
 	stepFor := func(pod stuck.Pod, isControlPlane bool) *stuck.Step {
-		n := stuck.Node{Name: "w", State: stuck.Replaced, ControlPlane: isControlPlane, Pods: []stuck.Pod{pod}}
-		return NextStep(&n, nil, Cluster{Complete: true})
+		n := stuck.Node{Name: "w", State: stuck.Replaced, Facts: stuck.Facts{ControlPlane: isControlPlane}, Pods: []stuck.Pod{pod}}
+		return NextStep(&scan.Node{Node: n}, Cluster{Complete: true})
 	}
 	pod := stuck.Pod{Namespace: "shop", Name: "web"}
 	step := stepFor(pod, false)
@@ -88,7 +88,7 @@ func TestStepAfterNodeHasReturned(t *testing.T) {
 // TestSelectorStepWarnsAboutClaims covers a StatefulSet, which owns its claims if it has whenDeleted: Delete.
 func TestSelectorStepWarnsAboutClaims(t *testing.T) {
 	pod := stuck.Pod{Name: "db-0", Controller: schema.GroupKind{Group: "apps", Kind: "StatefulSet"}}
-	step := NextStep(&stuck.Node{Name: "w", State: stuck.Deleted, SelectedBy: []stuck.Pod{pod}}, nil, Cluster{Complete: true})
+	step := NextStep(&scan.Node{Node: stuck.Node{Name: "w", State: stuck.Deleted, Facts: stuck.Facts{SelectedBy: []stuck.Pod{pod}}}}, Cluster{Complete: true})
 	if !regexp.MustCompile(`delete that workload[^.]* claims`).MatchString(step.Instruction) {
 		t.Errorf("the step does not say what deleting the workload risks: %s", step.Instruction)
 	}

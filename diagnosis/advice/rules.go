@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/storage"
 	"github.com/unstale/unstale/diagnosis/stuck"
 )
@@ -66,10 +67,9 @@ type Cluster struct {
 	HasNodeRecovery bool
 }
 
-// NextStep returns the step of the first rule that applies to a node, or nil if there is nothing to do. findings is the
-// node's part of stuck.Result.Storage.
-func NextStep(n *stuck.Node, findings []storage.Finding, cluster Cluster) *stuck.Step {
-	return firstStep(rules, newFacts(n, findings, cluster))
+// NextStep returns the step of the first rule that applies to a node, or nil if there is nothing to do.
+func NextStep(n *scan.Node, cluster Cluster) *stuck.Step {
+	return firstStep(rules, newFacts(n, cluster))
 }
 
 func firstStep(rules []rule, f *facts) *stuck.Step {
@@ -101,7 +101,7 @@ func readEverything() *stuck.Step {
 
 // facts is all that the rules know about a node.
 type facts struct {
-	*stuck.Node
+	*scan.Node
 	Cluster
 	unknown bool // the Node exists, and its kubelet does not report
 	gone    bool // no Node has the name
@@ -113,7 +113,7 @@ type facts struct {
 	findings           map[verdict.Reason]*storage.Finding // the first of each reason
 }
 
-func newFacts(n *stuck.Node, findings []storage.Finding, cluster Cluster) *facts {
+func newFacts(n *scan.Node, cluster Cluster) *facts {
 	f := &facts{
 		Node:        n,
 		Cluster:     cluster,
@@ -129,7 +129,7 @@ func newFacts(n *stuck.Node, findings []storage.Finding, cluster Cluster) *facts
 			f.claimed = append(f.claimed, v)
 		}
 	}
-	for _, found := range findings {
+	for _, found := range n.Storage {
 		if found.Kept && len(found.PendingPods) == 0 {
 			continue
 		}

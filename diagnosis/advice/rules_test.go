@@ -14,6 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/dynamic"
 
+	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/storage"
 	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status"
@@ -558,7 +559,7 @@ func TestNextStep(t *testing.T) {
 			findings := slices.DeleteFunc(result.Storage, func(s storage.Finding) bool { return !slices.Contains(s.Nodes, "w") })
 
 			var got, text string
-			if step := NextStep(n, findings, Cluster{Complete: result.Complete}); step != nil {
+			if step := NextStep(&scan.Node{Node: *n, Storage: findings}, Cluster{Complete: result.Complete}); step != nil {
 				got, text = strings.TrimSuffix(string(step.Action)+": "+strings.Join(step.Args, " "), ": "), step.Instruction+" "+step.Expect
 				if step.Action == stuck.Wait && !strings.Contains(step.Expect, " after ") {
 					t.Errorf("the step does not say when to stop waiting: %s", text)

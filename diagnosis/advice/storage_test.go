@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/storage"
 	"github.com/unstale/unstale/diagnosis/stuck"
 )
@@ -16,7 +17,7 @@ func TestRecoveryPrecedesGivingUpData(t *testing.T) {
 	stepFor := func(v storage.LocalVolume) string {
 		v.Claim, v.ClaimListed = "shop/data", true
 		findings := []storage.Finding{{Volume: &v}}
-		return NextStep(&stuck.Node{Name: "w", State: stuck.Deleted}, findings, Cluster{Complete: true}).Instruction
+		return NextStep(&scan.Node{Node: stuck.Node{Name: "w", State: stuck.Deleted}, Storage: findings}, Cluster{Complete: true}).Instruction
 	}
 	for name, tc := range map[string]struct{ text, want string }{
 		"claim":      {stepFor(storage.LocalVolume{}), "recover the data.*Deleting the claim"},

@@ -80,8 +80,9 @@ type search struct {
 	result *Result
 	// byName finds a node of the result by its name or alias. The map does not change while resources are searched.
 	byName    map[string]*Node
-	existing  map[string]string      // see existingNames
-	evaluated map[string]evaluations // by resource
+	existing  map[string]string         // see existingNames
+	evaluated map[string]evaluations    // by resource
+	copies    map[targetObject][]string // see mergeCopies
 
 	mu      sync.Mutex // guards checked and result
 	checked sets.Set[string]
@@ -205,7 +206,8 @@ func (s *search) addNodes(ctx context.Context, items []Item, found *stuck.Result
 	}
 
 	s.result.Storage = append(s.result.Storage, g.assignStorage()...)
-	s.result.PossiblyStale = append(s.result.PossiblyStale, g.assignItems(mergeCopies(items, s.ReportOnly))...)
+	items, s.copies = mergeCopies(items, s.ReportOnly)
+	s.result.PossiblyStale = append(s.result.PossiblyStale, g.assignItems(items)...)
 	g.assignSelectors()
 	s.result.Nodes, s.byName = g.result()
 	s.existing = existingNames(s.nodes, found)

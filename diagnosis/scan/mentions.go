@@ -96,7 +96,7 @@ func (s *search) newMatcher() *matcher {
 	m.items, m.targets, m.includeKept = map[itemID][]*Item{}, map[string]*status.Target{}, s.Node != ""
 	for _, node := range s.result.Nodes {
 		for i, item := range node.Items {
-			for _, resource := range append([]string{item.Resource}, item.copies...) {
+			for _, resource := range append([]string{item.Resource}, s.copies[targetObject{item.Target, item.Object}]...) {
 				id := itemID{node, resource, item.Namespace, item.Name}
 				m.items[id] = append(m.items[id], &node.Items[i])
 			}

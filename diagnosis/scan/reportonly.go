@@ -37,9 +37,14 @@ func (r *ReportOnly) covers(l *Location) bool {
 	return slices.ContainsFunc(r.Paths, func(p document.EntryPath) bool { return locationPathOf(p.Path) == l.Path })
 }
 
+type targetObject struct {
+	target string
+	Object
+}
+
 // mergeCopies keeps one of the items that a preset reports for the same object in several API groups. Calico, for example, can
-// serve its resources in two.
-func mergeCopies(items []Item, reportOnly []ReportOnly) (merged []Item) {
+// serve its resources in two. copies has the resources of the other groups.
+func mergeCopies(items []Item, reportOnly []ReportOnly) (merged []Item, copies map[targetObject][]string) {
 	presets := map[string]string{} // by target
 	for _, r := range reportOnly {
 		if r.Objects != nil {
@@ -47,17 +52,17 @@ func mergeCopies(items []Item, reportOnly []ReportOnly) (merged []Item) {
 		}
 	}
 	type id struct{ preset, plural, namespace, name string }
-	indexes := map[id]int{}
+	kept, copies := map[id]targetObject{}, map[targetObject][]string{}
 	for _, item := range items {
 		key := id{presets[item.Target], schema.ParseGroupResource(item.Resource).Resource, item.Namespace, item.Name}
-		if i, isCopy := indexes[key]; isCopy {
-			merged[i].copies = append(merged[i].copies, item.Resource)
+		if original, isCopy := kept[key]; isCopy {
+			copies[original] = append(copies[original], item.Resource)
 			continue
 		}
 		if key.preset != "" {
-			indexes[key] = len(merged)
+			kept[key] = targetObject{item.Target, item.Object}
 		}
 		merged = append(merged, item)
 	}
-	return merged
+	return merged, copies
 }

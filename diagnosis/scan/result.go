@@ -71,6 +71,8 @@ type Node struct {
 	Mentions []Mention `json:"mentions,omitempty"`
 	// Storage is the node's part of Result.Storage.
 	Storage []storage.Finding `json:"-"`
+	// MachineTerminating is true if the object in Machine is known to be terminating.
+	MachineTerminating bool `json:"-"`
 	// NextStep is nil if there is nothing to do about the Node, its pods and its storage. Package advice sets it.
 	NextStep *stuck.Step `json:"nextStep,omitempty"`
 }
@@ -159,8 +161,6 @@ type Item struct {
 	IsLock bool `json:"-"`
 	// Kept is true if an annotation protects the item, even while its Node exists.
 	Kept bool `json:"-"`
-
-	copies []string // the resources of other API groups that serve the same object
 }
 
 // blocksDeletion reports whether the item is a terminating object, or one of its finalizers.

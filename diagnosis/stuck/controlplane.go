@@ -60,14 +60,14 @@ func (c *cluster) markControlPlane(machines []*machine) {
 	for _, m := range machines {
 		// The label of an old Node makes its machine a member, but not a working one, because it may have returned as a worker.
 		current := m.currentNode()
-		if slices.ContainsFunc(m.nodes, func(n *Node) bool { return n.runsAPIServer }) {
+		if slices.ContainsFunc(m.nodes, func(n *node) bool { return n.runsAPIServer }) {
 			// A Ready kubelet does not show that its API server works, so the label counts only if the slice names no Node.
 			apiServers[m] = apiServers[m] || (current.runsAPIServer && len(owners) == 0)
 			if !apiServers[m] && current.isStaying() {
 				unproven = append(unproven, current.Name)
 			}
 		}
-		if slices.ContainsFunc(m.nodes, func(n *Node) bool { return n.runsEtcd }) {
+		if slices.ContainsFunc(m.nodes, func(n *node) bool { return n.runsEtcd }) {
 			// An API server leaves the slice when its own member of etcd dies.
 			etcd[m] = current.runsEtcd && (apiServers[m] || !current.runsAPIServer)
 		}
@@ -108,6 +108,6 @@ func markMembers(isCertainByMember map[*machine]bool) {
 }
 
 // isStaying is false for a terminating Node, or each of two could be ended because of the other.
-func (n *Node) isStaying() bool {
+func (n *node) isStaying() bool {
 	return n.Ready.Status == corev1.ConditionTrue && n.DeletionTime.IsZero()
 }

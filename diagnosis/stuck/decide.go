@@ -24,7 +24,7 @@ const (
 // cluster is the input of the decisions. Claims are identified as NAMESPACE/NAME.
 type cluster struct {
 	now               time.Time
-	nodes             map[string]*Node  // those that exist
+	nodes             map[string]*node  // those that exist
 	pods              map[string][]*pod // by spec.nodeName, which may be empty
 	apiServers        sets.Set[netip.Addr]
 	podsFailed        bool
@@ -57,14 +57,14 @@ func (c *cluster) decide() *Result {
 		n := c.describe(name, earlier)
 		switch c.sectionOf(n) {
 		case listed:
-			result.Nodes = append(result.Nodes, *n)
+			result.Nodes = append(result.Nodes, n.Node)
 		case absent:
-			result.Absent[name] = n
+			result.Absent[name] = &n.Node
 		case brieflyNotReady:
 			result.BrieflyNotReady = append(result.BrieflyNotReady, name)
-			result.Others[name] = n
+			result.Others[name] = &n.Node
 		case unlisted:
-			result.Others[name] = n
+			result.Others[name] = &n.Node
 		}
 
 		if n.Ready.Status == corev1.ConditionTrue {
@@ -93,7 +93,7 @@ const (
 )
 
 // sectionOf decides whether a node needs attention. The first case that matches wins.
-func (c *cluster) sectionOf(n *Node) section {
+func (c *cluster) sectionOf(n *node) section {
 	lasts := func(p Pod) bool { return len(p.Finalizers) > 0 || keepsReturning(p) }
 	switch {
 	case n.State == NotFound && !slices.ContainsFunc(n.Pods, lasts):
@@ -123,23 +123,23 @@ func keepsReturning(p Pod) bool {
 }
 
 // mayBeJoiningOrLeaving is false without the pods, because nothing then shows that the Node blocks nothing.
-func (c *cluster) mayBeJoiningOrLeaving(n *Node) bool {
+func (c *cluster) mayBeJoiningOrLeaving(n *node) bool {
 	return !c.podsFailed && !c.isOlder(n.Ready.Since, LongTime)
 }
 
-func (n *Node) isInScope() bool {
+func (n *node) isInScope() bool {
 	hasAttachment := slices.ContainsFunc(n.Attachments, func(a storage.Attachment) bool { return a.InScope })
 	return n.selected || hasAttachment || len(n.Pods)+len(n.LocalVolumes) > 0
 }
 
 // machine holds the Nodes of one host, which has several after it was renamed. Those whose kubelet reports come first.
-type machine struct{ nodes []*Node }
+type machine struct{ nodes []*node }
 
-func (m *machine) currentNode() *Node { return m.nodes[0] }
+func (m *machine) currentNode() *node { return m.nodes[0] }
 
 // groupByMachine groups the Nodes by their system UUID. It compares the addresses too, because cloned machines can share a UUID.
 func (c *cluster) groupByMachine() (machines []*machine) {
-	var reporting, silent []*Node
+	var reporting, silent []*node
 	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
 		if n := c.nodes[name]; n.Ready.Reports() {
 			reporting = append(reporting, n)

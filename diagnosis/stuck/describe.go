@@ -15,8 +15,8 @@ import (
 
 // describe returns a node with what is stuck on it. Aliases do not count, because a kubelet runs only the pods that have the
 // name of its Node. earlier is the result of podsOfEarlierNodes.
-func (c *cluster) describe(name string, earlier map[*pod]string) *Node {
-	n, pods := cmp.Or(c.nodes[name], &Node{Name: name, State: NotFound}), c.pods[name]
+func (c *cluster) describe(name string, earlier map[*pod]string) *node {
+	n, pods := cmp.Or(c.nodes[name], &node{Node: Node{Name: name, State: NotFound}}), c.pods[name]
 	switch {
 	case n.State == NotFound && slices.ContainsFunc(pods, c.provesNode):
 		n.State = Deleted
@@ -54,7 +54,7 @@ func (c *cluster) provesNode(p *pod) bool {
 }
 
 // addPods adds the stuck pods and what they block. It returns the claims that only the other, per-node pods use.
-func (c *cluster) addPods(n *Node, earlier map[*pod]string) (ignoredClaims sets.Set[string]) {
+func (c *cluster) addPods(n *node, earlier map[*pod]string) (ignoredClaims sets.Set[string]) {
 	counted, ignored := sets.New[string](), sets.New[string]()
 	for _, p := range c.pods[n.Name] {
 		message, blocks := c.decidePod(p, n, earlier[p])
@@ -68,7 +68,7 @@ func (c *cluster) addPods(n *Node, earlier map[*pod]string) (ignoredClaims sets.
 	return ignored.Difference(counted)
 }
 
-func (c *cluster) addAttachments(n *Node, ignoredClaims sets.Set[string]) {
+func (c *cluster) addAttachments(n *node, ignoredClaims sets.Set[string]) {
 	for _, a := range c.attachments[n.Name] {
 		// The shared volume of a pod that does not count stays attached for as long as the Node exists.
 		isStuck := n.State.IsDown() && (a.Exclusive || !ignoredClaims.Has(a.Claim))
@@ -98,7 +98,7 @@ func (c *cluster) isAttachedOnlyTo(node, claim string) bool {
 	return slices.ContainsFunc(c.attachments[node], func(a storage.Attachment) bool { return a.Claim == claim && a.Exclusive })
 }
 
-func (c *cluster) addLocalVolumes(n *Node) {
+func (c *cluster) addLocalVolumes(n *node) {
 	for _, v := range c.localVolumes[n.Name] {
 		if v.Replicated {
 			continue
@@ -119,7 +119,7 @@ func (c *cluster) addLocalVolumes(n *Node) {
 
 // decidePod returns why a pod is stuck on a node, and what it blocks. The message is empty for any other pod.
 // earlier is the evidence that the pod belongs to an earlier Node, if there is any.
-func (c *cluster) decidePod(p *pod, n *Node, earlier string) (message string, blocks []Blocked) {
+func (c *cluster) decidePod(p *pod, n *node, earlier string) (message string, blocks []Blocked) {
 	isInTrouble := n.State.IsGone() || n.State.IsDown() || c.isOverdue(p, n)
 	if !isInTrouble {
 		if n.State == Replaced {
@@ -136,7 +136,7 @@ func (c *cluster) decidePod(p *pod, n *Node, earlier string) (message string, bl
 
 // canStay reports whether an operator would gain nothing by removing the pod. A per-node pod would not run elsewhere, but its
 // volume might.
-func (c *cluster) canStay(p *pod, n *Node) bool {
+func (c *cluster) canStay(p *pod, n *node) bool {
 	if c.isOverdue(p, n) { // even a DaemonSet creates no other pod on the Node until this one is gone
 		return false
 	}
@@ -148,7 +148,7 @@ func (c *cluster) canStay(p *pod, n *Node) bool {
 }
 
 // blockedBy returns what cannot make progress until a stuck pod is gone.
-func (c *cluster) blockedBy(p *pod, n *Node) (blocks []Blocked) {
+func (c *cluster) blockedBy(p *pod, n *node) (blocks []Blocked) {
 	switch {
 	// A StatefulSet replaces a pod only after the pod is gone, but deletes a finished one by itself. On a deleted Node,
 	// Kubernetes marks each pod as Failed just before it deletes the pod, so one that is still there suggests a refused deletion.
@@ -167,7 +167,7 @@ func (c *cluster) blockedBy(p *pod, n *Node) (blocks []Blocked) {
 }
 
 // holdsVolume reports whether one of the pod's volumes cannot be used on another node.
-func (c *cluster) holdsVolume(p *pod, n *Node) bool {
+func (c *cluster) holdsVolume(p *pod, n *node) bool {
 	return slices.ContainsFunc(p.claims, func(claim string) bool {
 		isLocal := slices.ContainsFunc(n.LocalVolumes, func(v storage.LocalVolume) bool { return v.Claim == claim })
 		return isLocal || c.isAttachedOnlyTo(n.Name, claim)
@@ -175,11 +175,11 @@ func (c *cluster) holdsVolume(p *pod, n *Node) bool {
 }
 
 // isOverdue reports whether the kubelet has had the time to stop a terminating pod. It has none while the Node is not Ready.
-func (c *cluster) isOverdue(p *pod, n *Node) bool {
+func (c *cluster) isOverdue(p *pod, n *node) bool {
 	return n.Ready.Status == corev1.ConditionTrue && !n.Recent && c.isOlder(p.deletion, shortTime)
 }
 
-func (c *cluster) explainPod(p *pod, n *Node) string {
+func (c *cluster) explainPod(p *pod, n *node) string {
 	switch {
 	case !p.terminating():
 		return "last reported as " + string(p.phase)
@@ -193,7 +193,7 @@ func (c *cluster) explainPod(p *pod, n *Node) string {
 	return "terminating"
 }
 
-func (c *cluster) describePod(p *pod, n *Node, message string) Pod {
+func (c *cluster) describePod(p *pod, n *node, message string) Pod {
 	hasTemplate := !p.controller.Empty() && p.controller != nodeKind
 	return Pod{
 		Namespace: p.namespace, Name: p.name, Message: message, Finalizers: p.finalizers, Controller: p.controller,
@@ -208,12 +208,12 @@ func (c *cluster) describePod(p *pod, n *Node, message string) Pod {
 
 // attracts reports whether a replacement of the pod can be scheduled onto the Unknown Node: the pod tolerates every taint, or
 // was itself scheduled long after the Node had stopped reporting.
-func (n *Node) attracts(p *pod) bool {
+func (n *node) attracts(p *pod) bool {
 	return !p.controller.Empty() && (p.toleratesAll || p.scheduled.After(n.Ready.Since.Add(time.Minute)))
 }
 
 // evicts reports whether the Node's out-of-service taint makes Kubernetes delete the pod at once.
-func (n *Node) evicts(p *pod) bool {
+func (n *node) evicts(p *pod) bool {
 	return slices.ContainsFunc(n.outOfService, func(taint corev1.Taint) bool {
 		tolerates := func(t corev1.Toleration) bool {
 			return t.Operator == corev1.TolerationOpExists || t.Value == taint.Value

@@ -24,7 +24,7 @@ func (c *cluster) podsOfEarlierNodes() map[*pod]string {
 }
 
 // unfinishedPods yields the unfinished pods of the existing Nodes.
-func (c *cluster) unfinishedPods(yield func(*Node, *pod) bool) {
+func (c *cluster) unfinishedPods(yield func(*node, *pod) bool) {
 	for name, n := range c.nodes {
 		for _, p := range c.pods[name] {
 			if !p.finished() && !yield(n, p) {

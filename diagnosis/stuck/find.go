@@ -41,7 +41,7 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 	var wg sync.WaitGroup
 	wg.Go(func() { inventory = storage.Read(ctx, client, namespace, labelSelector) })
 
-	c := &cluster{now: now, nodes: map[string]*Node{}, pods: map[string][]*pod{}}
+	c := &cluster{now: now, nodes: map[string]*node{}, pods: map[string][]*pod{}}
 	pods := storage.ListResult{Resource: kube.APIResource{GroupVersionResource: kube.Pods, Kind: "Pod", Namespaced: true}}
 	opts := metav1.ListOptions{LabelSelector: labelSelector, Limit: pageSize}
 	_, pods.Err = kube.EachProtobuf(ctx, client, kube.Ref{Resource: kube.Pods, Namespace: namespace}, opts, func(p *corev1.Pod) error {
@@ -226,23 +226,33 @@ func (p *pod) mayDelayReplacement() bool {
 
 func (p *pod) asBlocked() Blocked { return BlockedPod(p.namespace, p.name) }
 
+// node is a Node together with what only this package needs in order to complete it.
+type node struct {
+	Node
+	selected                   bool // its labels are in scope
+	runsAPIServer, runsEtcd    bool
+	hostname, zone, systemUUID string
+	created                    time.Time
+	outOfService               []corev1.Taint // the taints with that key
+	podCIDRs                   []netip.Prefix
+	addresses                  []netip.Addr
+}
+
 // newNode returns what the Node itself shows. decide adds the rest.
-func (c *cluster) newNode(in *corev1.Node, selected bool) *Node {
-	role := kube.ControlPlaneRole(in.Labels)
-	n := &Node{
-		Name:         in.Name,
-		Parked:       document.IsKept(in.Annotations),
-		ControlPlane: role != "",
-		Karpenter:    slices.Contains(in.Finalizers, KarpenterFinalizer),
-		selected:     selected,
-		hostname:     cmp.Or(in.Labels[corev1.LabelHostname], in.Name),
-		zone:         in.Labels[corev1.LabelTopologyZone],
-		systemUUID:   in.Status.NodeInfo.SystemUUID,
-		created:      in.CreationTimestamp.Time,
+func (c *cluster) newNode(in *corev1.Node, selected bool) *node {
+	n := &node{
+		Node:       Node{Name: in.Name},
+		selected:   selected,
+		hostname:   cmp.Or(in.Labels[corev1.LabelHostname], in.Name),
+		zone:       in.Labels[corev1.LabelTopologyZone],
+		systemUUID: in.Status.NodeInfo.SystemUUID,
+		created:    in.CreationTimestamp.Time,
 	}
-	_, n.runsEtcd = in.Labels[kube.EtcdRole]
-	n.HasControlPlaneRole = role != ""
+	n.Parked, n.Karpenter = document.IsKept(in.Annotations), slices.Contains(in.Finalizers, KarpenterFinalizer)
+	role := kube.ControlPlaneRole(in.Labels)
+	n.ControlPlane, n.HasControlPlaneRole = role != "", role != ""
 	n.runsAPIServer = n.ControlPlane && role != kube.EtcdRole
+	_, n.runsEtcd = in.Labels[kube.EtcdRole]
 	if machine := in.Annotations["cluster.x-k8s.io/machine"]; machine != "" {
 		n.Machine = path.Join(in.Annotations["cluster.x-k8s.io/cluster-namespace"], machine)
 	} else if machine := in.Annotations["machine.openshift.io/machine"]; machine != "" {
@@ -280,7 +290,7 @@ func (c *cluster) newNode(in *corev1.Node, selected bool) *Node {
 	return n
 }
 
-func stateOf(n *Node) State {
+func stateOf(n *node) State {
 	switch {
 	case n.Ready.Status == corev1.ConditionUnknown:
 		return Unknown

@@ -16,7 +16,7 @@ const maxOutage = 7 * 24 * time.Hour
 // markOutages sets Outage for the Nodes that became Unknown together with many others of the cluster or of their zone. Node
 // recovery's maxUnhealthy does not fit here, because it also counts Nodes that are joining, or that died long ago.
 func (c *cluster) markOutages() {
-	byZone := map[string][]*Node{}
+	byZone := map[string][]*node{}
 	for _, n := range c.nodes {
 		if n.zone != "" {
 			byZone[n.zone] = append(byZone[n.zone], n)
@@ -28,8 +28,8 @@ func (c *cluster) markOutages() {
 	}
 }
 
-func (c *cluster) markOutagesAmong(nodes []*Node, where string) {
-	var silent []*Node
+func (c *cluster) markOutagesAmong(nodes []*node, where string) {
+	var silent []*node
 	ready := 0
 	for _, n := range nodes {
 		if n.Ready.Status == corev1.ConditionTrue {
@@ -38,7 +38,7 @@ func (c *cluster) markOutagesAmong(nodes []*Node, where string) {
 			silent = append(silent, n)
 		}
 	}
-	slices.SortFunc(silent, func(a, b *Node) int { return a.Ready.Since.Compare(b.Ready.Since) })
+	slices.SortFunc(silent, func(a, b *node) int { return a.Ready.Since.Compare(b.Ready.Since) })
 	firstSince := func(t time.Time) int {
 		return sort.Search(len(silent), func(i int) bool { return !silent[i].Ready.Since.Before(t) })
 	}
@@ -57,7 +57,7 @@ func (c *cluster) markOutagesAmong(nodes []*Node, where string) {
 }
 
 // mayBeInUse is false only if the Node is known to have neither workload pods nor volumes.
-func (c *cluster) mayBeInUse(n *Node) bool {
+func (c *cluster) mayBeInUse(n *node) bool {
 	hasVolumes := len(c.attachments[n.Name])+len(c.localVolumes[n.Name]) > 0
 	return !c.complete || hasVolumes || slices.ContainsFunc(c.pods[n.Name], (*pod).isWorkload)
 }

@@ -118,47 +118,37 @@ type Node struct {
 	// Blocks lists what waits for the above: first StatefulSets, then pods, then deletions and locks.
 	Blocks []Blocked `json:"blocks,omitempty"`
 
-	// SelectedBy lists the unscheduled pods that select the node's hostname, and so wait for it. They are also in Blocks. If no
-	// Node has the name, package scan sets both.
-	SelectedBy []Pod `json:"-"`
+	Facts `json:"-"`
+}
 
-	// The remaining fields are for package advice. They are zero unless the Node exists, except that package scan sets
-	// ControlPlane and HasControlPlaneRole for a deleted Node whose role the agents have recorded.
-
-	Recent        bool   `json:"-"` // Ready changed less than five minutes ago
-	JustDeleted   bool   `json:"-"` // its deletion was requested less than five minutes ago
-	Tainted       bool   `json:"-"` // it has the out-of-service taint
-	TaintedByHand bool   `json:"-"` // that taint is not node recovery's
-	ShutDown      bool   `json:"-"` // it has the cloud provider's shutdown taint
-	Parked        bool   `json:"-"` // it has the keep annotation
-	ControlPlane  bool   `json:"-"` // its machine has the role of a control plane or etcd node, or the address of an API server
-	Karpenter     bool   `json:"-"` // it has KarpenterFinalizer
-	Machine       string `json:"-"` // its Machine, as NAMESPACE/NAME
-	OpenShift     bool   `json:"-"` // that Machine belongs to OpenShift, and not to Cluster API
+// Facts is what package advice needs to know about a node besides the printed fields. It is zero unless the Node exists, except
+// that package scan knows SelectedBy for any name, and the role of a deleted Node that the agents have recorded.
+type Facts struct {
+	Recent        bool   // Ready changed less than five minutes ago
+	JustDeleted   bool   // its deletion was requested less than five minutes ago
+	Tainted       bool   // it has the out-of-service taint
+	TaintedByHand bool   // that taint is not node recovery's
+	ShutDown      bool   // it has the cloud provider's shutdown taint
+	Parked        bool   // it has the keep annotation
+	ControlPlane  bool   // its machine has the role of a control plane or etcd node, or the address of an API server
+	Karpenter     bool   // it has KarpenterFinalizer
+	Machine       string // its Machine, as NAMESPACE/NAME
+	OpenShift     bool   // that Machine belongs to OpenShift, and not to Cluster API
 	// HasControlPlaneRole is true if a role label shows ControlPlane. Agents recognize a member in no other way.
-	HasControlPlaneRole bool `json:"-"`
-	// MachineTerminating is true if that Machine is known to be terminating. Package scan sets it.
-	MachineTerminating bool `json:"-"`
+	HasControlPlaneRole bool
 	// MayServeAPI is true for a control plane Node that is down or terminating, unless the other working machines are a majority.
-	MayServeAPI bool `json:"-"`
+	MayServeAPI bool
 	// UnprovenServers names the Ready control plane Nodes that do not count toward that majority, because APIServerSlice does not
 	// show that their API servers work. It is sorted.
-	UnprovenServers []string `json:"-"`
+	UnprovenServers []string
 	// OnlyCopies lists the volumes with data that no other existing Node can use. A released one has no claim.
-	OnlyCopies []storage.LocalVolume `json:"-"`
+	OnlyCopies []storage.LocalVolume
+	// SelectedBy lists the unscheduled pods that select the node's hostname, and so wait for it. They are also in Blocks.
+	SelectedBy []Pod
 	// Undrained lists the workload pods that a Terminating Node still runs, as "Pod NAMESPACE/NAME". It is sorted.
-	Undrained []string `json:"-"`
+	Undrained []string
 	// OlderPods lists the pods that started before the Node was created and use its pod network, in the same format.
-	OlderPods []string `json:"-"`
-
-	selected                   bool // its labels are in scope
-	runsAPIServer              bool
-	runsEtcd                   bool
-	hostname, zone, systemUUID string
-	created                    time.Time
-	outOfService               []corev1.Taint // the taints with that key
-	podCIDRs                   []netip.Prefix
-	addresses                  []netip.Addr
+	OlderPods []string
 }
 
 // Condition is a condition of a Node.
