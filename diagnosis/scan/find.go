@@ -4,10 +4,12 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 )
@@ -40,6 +42,19 @@ type FindResult struct {
 	OtherFields []string
 	// Complete is false if Find stopped early or skipped deeply nested fields. Locations then describes only what was read.
 	Complete bool
+}
+
+// IsPartlyCovered reports whether the generated targets would leave out some of the node names.
+func (f *FindResult) IsPartlyCovered() bool {
+	return len(f.OtherFields) > 0 || slices.ContainsFunc(f.Locations, func(l Location) bool {
+		return l.Unsupported(f.Resource) != "" || len(l.Holds.OtherOwners)+len(l.Holds.Reasons) > 0
+	})
+}
+
+// IsOffLimits is true for the resources that never get a generated target, because removing their objects is not safe.
+func IsOffLimits(resource kube.APIResource) bool {
+	isNodeOrSecret := resource.Group == "" && slices.Contains([]string{"nodes", "secrets"}, resource.Resource)
+	return isNodeOrSecret || status.DeletionRisk(resource.GroupResource()) != ""
 }
 
 // Find lists the Nodes and a resource, and returns the locations that appear to hold node names. It stops early after

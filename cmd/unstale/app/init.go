@@ -8,7 +8,6 @@ import (
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/scan"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -87,7 +86,7 @@ func runInit(cmd *cobra.Command, resourceNames []string, o *targetOptions, outpu
 					resource, reported[0].Preset, scan.FillManualStep(reported[0].ManualStep, "NODE", "NAME"))
 			}
 			fmt.Fprintf(cmd.ErrOrStderr(), "Warning: no target was generated for %s. The comments in the YAML output say why.\n", resource)
-		} else if isPartlyCovered(found) {
+		} else if found.IsPartlyCovered() {
 			fmt.Fprintf(cmd.ErrOrStderr(), "Warning: the targets leave out some node names in %s. The comments in the YAML output say which.\n", resource)
 		}
 		results = append(results, found)
@@ -95,16 +94,9 @@ func runInit(cmd *cobra.Command, resourceNames []string, o *targetOptions, outpu
 	return printer.Manifests(cmd.OutOrStdout(), output, printer.GeneratedConfig(results, o.scope()))
 }
 
-func isPartlyCovered(found scan.FindResult) bool {
-	return len(found.OtherFields) > 0 || slices.ContainsFunc(found.Locations, func(l scan.Location) bool {
-		return l.Unsupported(found.Resource) != "" || len(l.Holds.OtherOwners)+len(l.Holds.Reasons) > 0
-	})
-}
-
 func checkDiscoverable(resource kube.APIResource, scope scan.Scope) error {
-	isOffLimits := resource.Group == "" && slices.Contains([]string{"nodes", "secrets"}, resource.Resource)
 	switch {
-	case isOffLimits || status.DeletionRisk(resource.GroupResource()) != "":
+	case scan.IsOffLimits(resource):
 		return usageErrorf("unstale generates no targets for %s, because removing them is not safe", resource)
 	case !scope.Includes(resource):
 		return usageErrorf("%s is cluster-scoped; omit --namespace", resource)
