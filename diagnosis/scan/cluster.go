@@ -218,16 +218,10 @@ func (s *search) addNodes(ctx context.Context, items []Item, found *stuck.Result
 // addSignsOfLife looks for signs that the machines of Unknown and deleted nodes are on.
 func (s *search) addSignsOfLife(found *stuck.Result) {
 	var reporting []string
-	note := func(n *stuck.Node) {
+	for _, n := range found.All() {
 		if n.Ready.Reports() {
 			reporting = append(reporting, n.Name)
 		}
-	}
-	for i := range found.Nodes {
-		note(&found.Nodes[i])
-	}
-	for _, n := range found.Others {
-		note(n)
 	}
 	var agents []string // the Tracker is more cautious, and also counts the agents that might be running
 	for _, report := range s.Reports {

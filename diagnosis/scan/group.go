@@ -99,7 +99,8 @@ func (g *grouping) isAliasInTemplate(n *stuck.Node) bool {
 // addAliasInTemplate adds a node with only the pods, because any other state under the alias belongs to the existing Node. It adds
 // none while that Node is down, so that its own steps come first.
 func (g *grouping) addAliasInTemplate(n stuck.Node, only string) {
-	if g.found.IsDown(g.lookup(n.Name).Node) {
+	owner := g.lookup(n.Name).Node
+	if slices.ContainsFunc(g.found.All(), func(other *stuck.Node) bool { return other.Name == owner && other.State.IsDown() }) {
 		return
 	}
 	node := &Node{Node: n}
@@ -192,12 +193,7 @@ func (g *grouping) findExactNames() sets.Set[string] {
 	for _, node := range g.deletions {
 		names.Insert(node.Name)
 	}
-	for _, node := range g.found.Nodes {
-		if node.State == stuck.Deleted {
-			names.Insert(node.Name)
-		}
-	}
-	for _, node := range g.found.Absent {
+	for _, node := range g.found.All() {
 		if node.State == stuck.Deleted {
 			names.Insert(node.Name)
 		}

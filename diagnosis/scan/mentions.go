@@ -172,13 +172,8 @@ func (m *mentionSearch) add(raw []byte) error {
 		return nil
 	}
 
-	m.object = Mention{Object: Object{
-		Resource:    m.resource.String(),
-		Kind:        m.resource.Kind,
-		Namespace:   obj.GetNamespace(),
-		Name:        obj.GetName(),
-		Terminating: obj.GetDeletionTimestamp() != nil,
-	}}
+	m.object = Mention{Object: newObject(m.resource, obj.GetNamespace(), obj.GetName())}
+	m.object.Terminating = obj.GetDeletionTimestamp() != nil
 	for _, path := range ignoredFields {
 		unstructured.RemoveNestedField(obj.Object, path...)
 	}

@@ -183,12 +183,12 @@ func markRenamedHosts(machines []*machine) {
 	}
 }
 
-// IsDown reports whether a Node of this name exists, and is Unknown or NotReady.
-func (r *Result) IsDown(name string) bool {
-	if n := r.Others[name]; n != nil {
-		return n.State.IsDown()
+// All returns the elements of Nodes, Others and Absent.
+func (r *Result) All() (all []*Node) {
+	for i := range r.Nodes {
+		all = append(all, &r.Nodes[i])
 	}
-	return slices.ContainsFunc(r.Nodes, func(n Node) bool { return n.Name == name && n.State.IsDown() })
+	return slices.Concat(all, slices.Collect(maps.Values(r.Others)), slices.Collect(maps.Values(r.Absent)))
 }
 
 // AddLock records that an existing Node holds a lock. The lock counts as blocked once the Node has not been Ready for longer
