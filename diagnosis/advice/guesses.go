@@ -104,7 +104,6 @@ func (a *Adviser) forUnverifiedItems(node *scan.Node, name string) (steps []Advi
 	return steps
 }
 
-// forGuesses returns the steps for the locations that discovery has found.
 func (a *Adviser) forGuesses(guesses []scan.Guess, name string) (steps []Advice) {
 	var resources, commands, others []string
 	for _, guess := range guesses {

@@ -132,7 +132,6 @@ func (a *Adviser) removeNamed(nodes []*scan.Node, targets []string, mustNameTarg
 	return removal
 }
 
-// sweepsOf returns the commands that sweep the named targets for one node.
 func (a *Adviser) sweepsOf(targets sets.Set[string], node string) (commands []string) {
 	sweep := func(targets []string, _ bool) Removal {
 		return Removal{Args: append(slices.Sorted(slices.Values(a.arguments(targets))), "--node="+node)}
@@ -180,7 +179,6 @@ func mayBeStale(f verdict.Finding) bool {
 	return (f.Class == v1alpha1.Stale || f.Reason == verdict.UnknownName || f.Reason == verdict.ControlPlaneLock) && isNodeName(f.Key)
 }
 
-// lockHolders returns the sorted names that may be stale in a target.
 func lockHolders(report *status.TargetReport) []string {
 	names := sets.New[string]()
 	for f := range report.Findings() {

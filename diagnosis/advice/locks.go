@@ -106,7 +106,6 @@ func releaseAfter(conditions []string, what string) string {
 // record that it was a member of the control plane, and the lock of a renamed host can look live.
 func locksCannotWait(node *scan.Node) bool { return node.ControlPlane || node.RenamedTo != "" }
 
-// hasLocksInStep reports whether the advice for a Node's locks belongs in its next step.
 func hasLocksInStep(node *scan.Node) bool { return node.NextStep != nil && locksCannotWait(node) }
 
 func hasBlockingLock(node *scan.Node) bool {

@@ -220,7 +220,6 @@ const maxListedNames = 10
 
 func isDetachable(a storage.Attachment) bool { return !a.Terminating && !a.Kept }
 
-// attachmentNames returns the sorted names of the attachments that match.
 func (f *facts) attachmentNames(matches func(storage.Attachment) bool) (names []string) {
 	for _, a := range f.attachments {
 		if matches(a) {

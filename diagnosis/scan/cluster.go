@@ -72,7 +72,6 @@ type Options struct {
 	OnProgress func(done, total int)
 }
 
-// search holds the state of one scan.
 type search struct {
 	Options
 	client *kube.Client
@@ -272,7 +271,6 @@ func (s *search) isSearched(r kube.APIResource) bool {
 	return traitsOf(r).isDiscovered || (searchedForMentions.Has(r.String()) && len(s.byName) > 0)
 }
 
-// searchResources adds the mentions, the hung deletions and the discovered locations to the result.
 func (s *search) searchResources(ctx context.Context) error {
 	resources := slices.DeleteFunc(slices.Clone(s.Resources), func(r kube.APIResource) bool { return !s.isSearched(r) })
 	matcher, names := s.newMatcher(), newNodeNames(s.nodes, s.Tracker)

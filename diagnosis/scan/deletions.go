@@ -27,7 +27,6 @@ type HungDeletion struct {
 	NextStep *stuck.Step `json:"nextStep,omitempty"`
 }
 
-// addDeletion records a terminating object, unless it is kept.
 func (t *tally) addDeletion(obj *object, names []ownName) {
 	if !obj.isTerminating() || obj.isKept() {
 		return

@@ -75,7 +75,6 @@ func (e *evaluation) coversAllObjects(scope Scope) bool {
 	return selectsAll && scope.isSelectedBy(&e.target) && e.complete
 }
 
-// evaluations holds the evaluations of all targets of one resource.
 type evaluations []*evaluation
 
 func (all evaluations) hasEntry(id entryID) bool {

@@ -36,7 +36,6 @@ type nameList struct {
 	describesNodes bool
 }
 
-// extraction holds the possible node names of one object.
 type extraction struct {
 	own            []ownName
 	entries        []nameList          // the maps and lists of the status
@@ -93,7 +92,6 @@ func extractLabels(obj *object) (names []ownName) {
 	return names
 }
 
-// vouch sets isVouched in the lists of one status.
 func vouch(lists []nameList) {
 	withNode := sets.New[string]()
 	for _, list := range lists {
@@ -106,7 +104,6 @@ func vouch(lists []nameList) {
 	}
 }
 
-// statusWalker collects the maps and lists of a status.
 type statusWalker struct {
 	nodes       *nodeNames
 	maps, lists []nameList

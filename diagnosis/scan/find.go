@@ -102,7 +102,6 @@ func traitsOf(resource kube.APIResource) traits {
 	return traits{isDiscovered: resource.IsCustom()}
 }
 
-// each lists the objects in scope.
 func (s Scope) each(ctx context.Context, client *kube.Client, resource kube.APIResource, onlyMetadata bool, fn func(*json.RawMessage) error) error {
 	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: s.Namespace}
 	opts := metav1.ListOptions{LabelSelector: s.LabelSelector, Limit: pageSize}

@@ -141,7 +141,6 @@ func (m *matcher) find(text string) (nodes sets.Set[*Node], existing string) {
 	return nodes, existing
 }
 
-// mentionSearch collects the mentions in the objects of one resource.
 type mentionSearch struct {
 	*matcher
 	resource kube.APIResource
@@ -155,7 +154,6 @@ type mentionSearch struct {
 // escapedSpace replaces the JSON escapes that would otherwise join the word that follows them.
 var escapedSpace = strings.NewReplacer(`\n`, " ", `\r`, " ", `\t`, " ", `\u003c`, " ", `\u003e`, " ", `\u0026`, " ")
 
-// add searches the JSON of an object.
 func (m *mentionSearch) add(raw []byte) error {
 	// Avoid decoding most objects. JSON does not escape the characters of a node name, so the raw text must contain it.
 	if len(m.wanted) == 0 {

@@ -71,7 +71,6 @@ func newOwnership(first *object) *ownership {
 	return o
 }
 
-// add records an object of the given node.
 func (o *ownership) add(obj *object, node string) {
 	o.hasRecords = o.hasRecords || obj.isFinished()
 	for key, values := range o.labels {

@@ -82,7 +82,6 @@ func (c *cluster) decide() *Result {
 	return result
 }
 
-// section is the part of a Result that a node belongs in.
 type section int
 
 const (

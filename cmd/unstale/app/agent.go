@@ -27,7 +27,6 @@ type agentOptions struct {
 	logLevel   string
 }
 
-// agentRoles maps the values of --role to the roles that agents advertise through gossip.
 var agentRoles = map[string]gossip.Role{"agent": gossip.RoleAgent, "pruner": gossip.RolePruner}
 
 func newAgentCommand(global *globalOptions) *cobra.Command {

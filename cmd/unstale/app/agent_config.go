@@ -65,7 +65,6 @@ func (o *targetOptions) findTargetsOutsideConfig(cmd *cobra.Command, cfg *config
 	return nil
 }
 
-// unknownTargets returns a warning for each release whose agents have targets that this command does not know.
 func (c *cluster) unknownTargets() []string {
 	if c.opts.configFile != "" {
 		return c.opts.findTargetsOutsideConfig(c.cmd, c.cfg, c.freshReports())

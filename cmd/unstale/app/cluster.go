@@ -128,7 +128,6 @@ func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 	return stop, nil
 }
 
-// planOptions holds the settings of a sweep.Plan.
 type planOptions struct{ skipOverLimit, omitLive bool }
 
 func (c *cluster) buildPlan(targets []status.Target, opts planOptions) (*sweep.Plan, error) {

@@ -30,7 +30,6 @@ enable kubectl's own completion instead, and create this link:
   ln -s kubectl-unstale kubectl_complete-unstale
 `
 
-// addCompletionCommand adds cobra's command, with help for the users of the plugin.
 func addCompletionCommand(root *cobra.Command) {
 	root.InitDefaultCompletionCmd()
 	completion, _, _ := root.Find([]string{"completion"})
@@ -115,7 +114,6 @@ func (o *globalOptions) nodeNames(cmd *cobra.Command) []string {
 	return names
 }
 
-// customResourceNames returns the custom resources that the cluster serves, each with its group.
 func (o *globalOptions) customResourceNames(cmd *cobra.Command) (names []string) {
 	client, err := o.apiClient(cmd)
 	if err != nil {

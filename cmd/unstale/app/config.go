@@ -25,7 +25,6 @@ func parseConfigMap(source string) (kube.Ref, bool) {
 	return kube.Ref{Resource: corev1.SchemeGroupVersion.WithResource("configmaps"), Namespace: namespace, Name: name}, hasPrefix && isValid
 }
 
-// readConfig loads a configuration from a file, or from configmap:NAMESPACE/NAME.
 func (o *globalOptions) readConfig(cmd *cobra.Command, source string) (*config.Config, error) {
 	if !strings.HasPrefix(source, configMapPrefix) {
 		cfg, err := config.Load(source)
@@ -46,7 +45,6 @@ func (o *globalOptions) readConfig(cmd *cobra.Command, source string) (*config.C
 	return cfg, nil
 }
 
-// readConfigMap returns the configuration file in configmap:NAMESPACE/NAME.
 func (o *globalOptions) readConfigMap(cmd *cobra.Command, source string) ([]byte, error) {
 	ref, ok := parseConfigMap(source)
 	if !ok {

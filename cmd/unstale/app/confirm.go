@@ -22,7 +22,6 @@ func (d *dryRunOption) addDryRunFlag(cmd *cobra.Command) {
 
 func (d *dryRunOption) isDryRun() bool { return d.dryRun != "none" }
 
-// writeOptions holds the flags of the commands that show a plan and then write to the cluster.
 type writeOptions struct {
 	output printer.Format
 	yes    bool

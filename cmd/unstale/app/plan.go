@@ -13,7 +13,6 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
-// planOutputOptions holds the output flags of plan and kernel plan.
 type planOutputOptions struct {
 	output   printer.Format
 	showAll  bool

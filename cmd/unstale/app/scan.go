@@ -18,7 +18,6 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// scanOptions holds the flags of the scan and of why.
 type scanOptions struct {
 	targetOptions
 	output   printer.Format
@@ -183,7 +182,6 @@ func (c *cluster) checkCoverage(result *scan.Result) error {
 	return cmp.Or(incompleteError(failed), advice.CheckInstalled(c.Selection, func(i int) v1alpha1.State { return result.Targets[i].State }))
 }
 
-// reportOnlyTargets returns the targets that the presets only report.
 func reportOnlyTargets() (targets []scan.ReportOnly) {
 	for _, preset := range config.SharedPresets() {
 		for _, target := range slices.Concat(preset.Entries, preset.Objects) {

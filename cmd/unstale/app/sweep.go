@@ -16,7 +16,6 @@ import (
 	"github.com/unstale/unstale/status/sweep"
 )
 
-// stdioName is the file name for standard input or output.
 const stdioName = "-"
 
 type sweepOptions struct {

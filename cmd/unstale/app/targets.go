@@ -21,7 +21,6 @@ import (
 
 const nodesFlagUsage = "Limit the command to this `node`, and trust that it was a Node"
 
-// targetOptions holds the flags that select targets.
 type targetOptions struct {
 	*globalOptions
 	configFile    string
@@ -61,7 +60,6 @@ func (o *targetOptions) addNodesFlag(cmd *cobra.Command, usage string) {
 	registerCompletion(cmd, "node", completeNames(o.nodeNames))
 }
 
-// parseNodes validates the values of --node, and reduces them to names.
 func (o *targetOptions) parseNodes() error {
 	for i, node := range o.nodes {
 		o.nodes[i] = trimNodePrefix(node)

@@ -220,7 +220,6 @@ func warnOfAgents(ctx context.Context, client *kube.Client, plan *undo.Plan, rep
 		strings.Join(sets.List(targets), ", "), remedy)}
 }
 
-// undoInput holds the selected records of a file or of the history.
 type undoInput struct {
 	name     string
 	records  []status.UndoRecord

@@ -19,7 +19,6 @@ import (
 // maxSimilarRows is the number of rows with the same target, action and reason above which they are combined.
 const maxSimilarRows = 10
 
-// item is a finding together with its location.
 type item struct {
 	verdict.Finding
 	target   *status.TargetReport
@@ -207,7 +206,6 @@ func writeItems(out *Buffer, items []item, combine bool) {
 	}
 }
 
-// quotedKeys returns the distinct nodes or IPs of a row, sorted.
 func quotedKeys(row []item) []string {
 	keys := sets.New[string]()
 	for _, it := range row {

@@ -81,7 +81,6 @@ func yamlNode(value any) *yaml.Node {
 	return node
 }
 
-// indentJSON indents valid JSON, unless it is nested too deeply.
 func indentJSON(text []byte) string {
 	var indented bytes.Buffer
 	if isDeep(text) || json.Indent(&indented, text, "", "  ") != nil {
@@ -90,7 +89,6 @@ func indentJSON(text []byte) string {
 	return indented.String()
 }
 
-// isDeep reports whether valid JSON exceeds maxIndentedDepth.
 func isDeep(text []byte) bool {
 	depth, inString := 0, false
 	for i := 0; i < len(text) && depth <= maxIndentedDepth; i++ {

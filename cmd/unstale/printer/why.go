@@ -136,7 +136,6 @@ func (s *Scan) age(since time.Time) string {
 	return duration.ShortHumanDuration(max(s.Now.Sub(since), 0))
 }
 
-// writeNode writes everything that is known about a node, in paragraphs.
 func (s *Scan) writeNode(out *Buffer, node *scan.Node) {
 	s.writeState(out, node)
 	s.writeStuck(out, node)
