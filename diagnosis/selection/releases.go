@@ -16,7 +16,7 @@ type Release struct {
 	Err error
 	// Unknown names the targets of the agents that the command does not know.
 	Unknown []string
-	// LimitToPresets names the agents' own targets that a sweep covers in part in Adapted, and the others in Excluded.
+	// Adapted names the agents' own targets of which LimitToPresets has kept a part, and Excluded names the others.
 	Adapted, Excluded []string
 }
 
@@ -67,7 +67,7 @@ func (s *Selection) Merge() {
 			others := slices.DeleteFunc(slices.Clone(s.Targets), func(t status.Target) bool { return t.FromPreset && indexOf(originals, t.Name) >= 0 })
 			switch i := indexOf(others, own.Name); {
 			case i < 0:
-				s.Targets = append(others, own)
+				s.Targets = slices.Concat(others, []status.Target{own})
 				s.added[own.Name] = addedTarget{release: release, originals: originals}
 			case !Covers(&others[i], &own):
 				release.Unknown = append(release.Unknown, own.Name)
