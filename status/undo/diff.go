@@ -42,7 +42,7 @@ type recordedEntry struct {
 //   - For a map, the newest record of each key wins.
 //   - List items have no identity, so the newest record of each target wins as a whole. An item that two targets
 //     recorded is included only once.
-func (c *Change) mergeRecords() {
+func (c *restoration) mergeRecords() {
 	includedValues := map[string]string{} // by map key
 	includedCopies := map[string]int{}    // by value of a list item
 	newerTargets := sets.New[string]()
@@ -83,16 +83,16 @@ func (c *Change) mergeRecords() {
 // entriesDiff is the difference between a resource and the changes for it.
 type entriesDiff struct {
 	metadata metav1.ObjectMeta
-	errs     map[*Change]error
-	missing  map[*Change][]*recordedEntry // only for changes without an error
+	errs     map[*restoration]error
+	missing  map[*restoration][]*recordedEntry // only for changes without an error
 
 	operations     []document.Operation // add the missing entries
 	createdParents sets.Set[string]     // JSON pointers of the empty maps and lists that the operations add
 }
 
 // diffEntries compares changes for one object and subresource with the result of reading that object. It performs no I/O.
-func diffEntries(raw []byte, err error, changes []*Change) *entriesDiff {
-	d := &entriesDiff{errs: map[*Change]error{}, missing: map[*Change][]*recordedEntry{}, createdParents: sets.New[string]()}
+func diffEntries(raw []byte, err error, changes []*restoration) *entriesDiff {
+	d := &entriesDiff{errs: map[*restoration]error{}, missing: map[*restoration][]*recordedEntry{}, createdParents: sets.New[string]()}
 	var obj *metav1.PartialObjectMetadata
 	if err == nil {
 		obj, err = kube.DecodeMetadata(raw)
@@ -115,14 +115,14 @@ func diffEntries(raw []byte, err error, changes []*Change) *entriesDiff {
 	return d
 }
 
-func (d *entriesDiff) setError(changes []*Change, err error) {
+func (d *entriesDiff) setError(changes []*restoration, err error) {
 	for _, c := range changes {
 		d.errs[c] = err
 	}
 }
 
 // diffPath compares one map or list with the changes for it.
-func (d *entriesDiff) diffPath(raw []byte, changes []*Change) {
+func (d *entriesDiff) diffPath(raw []byte, changes []*restoration) {
 	path := changes[0].fieldPath()
 	current, err := parseContainer(raw, path)
 	if err != nil {
@@ -243,7 +243,7 @@ func parseContainer(raw []byte, path document.FieldPath) (*container, error) {
 }
 
 // claimMissing returns the change's entries that the container lacks, and keeps later changes from adding them again.
-func (c *container) claimMissing(change *Change) ([]*recordedEntry, error) {
+func (c *container) claimMissing(change *restoration) ([]*recordedEntry, error) {
 	hasKeys := slices.ContainsFunc(change.recorded, func(e *recordedEntry) bool { return e.Key != nil })
 	hasItems := slices.ContainsFunc(change.recorded, func(e *recordedEntry) bool { return e.Key == nil })
 	mustBeMap, mustBeList := hasKeys || c.isMap, hasItems || c.isList
@@ -278,7 +278,7 @@ func (c *container) claimMissing(change *Change) ([]*recordedEntry, error) {
 
 // claimMissingKeyedItems compares list items by their keys, so that a rewritten item does not keep the node's other items from
 // being restored. It is a conflict only if there are no others.
-func (c *container) claimMissingKeyedItems(change *Change) ([]*recordedEntry, error) {
+func (c *container) claimMissingKeyedItems(change *restoration) ([]*recordedEntry, error) {
 	var missing []*recordedEntry
 	for _, entry := range change.recorded {
 		key := document.ItemKey(entry.Value, c.keyFields)
@@ -297,7 +297,7 @@ func (c *container) claimMissingKeyedItems(change *Change) ([]*recordedEntry, er
 
 // claimMissingItems compares list items by value. An item that was recorded twice must be present twice. An unrecorded
 // item of the node is a conflict, because without keys, it can be the new form of any recorded item.
-func (c *container) claimMissingItems(change *Change) ([]*recordedEntry, error) {
+func (c *container) claimMissingItems(change *restoration) ([]*recordedEntry, error) {
 	presentCopies := map[string]int{}
 	for index := range c.itemsOf(change) {
 		presentCopies[document.Canonical(c.items[index])]++
@@ -325,7 +325,7 @@ func (c *container) claimMissingItems(change *Change) ([]*recordedEntry, error) 
 }
 
 // itemsOf returns the indexes of the list items that any of the change's targets attributes to the change's node.
-func (c *container) itemsOf(change *Change) sets.Set[int] {
+func (c *container) itemsOf(change *restoration) sets.Set[int] {
 	paths := sets.New[*document.EntryPath]()
 	for _, record := range change.sources {
 		paths.Insert(findPath(record.target, change.Path))

@@ -29,10 +29,10 @@ var (
 var conflictBackoff = wait.Backoff{Duration: 50 * time.Millisecond, Factor: 2, Jitter: 0.5, Steps: 6}
 
 // planEntries compares the changes for one resource with the cluster, and records the result in them.
-func planEntries(ctx context.Context, client *kube.Client, changes []*Change) {
+func planEntries(ctx context.Context, client *kube.Client, changes []*restoration) {
 	raw, err := client.GetRaw(ctx, changes[0].Object.Ref())
 	diff := diffEntries(raw, err, changes)
-	var present []*Change
+	var present []*restoration
 	for _, c := range changes {
 		if slices.ContainsFunc(c.recorded, func(e *recordedEntry) bool { return e.rewritten }) {
 			c.addNote(noteRewritten)
@@ -61,7 +61,7 @@ func planEntries(ctx context.Context, client *kube.Client, changes []*Change) {
 
 // restoreEntries marks each of the changes for one resource as Restored or Failed. It alternates between reading and
 // patching the resource until a read shows that nothing is missing.
-func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change) {
+func restoreEntries(ctx context.Context, client *kube.Client, changes []*restoration) {
 	ref := changes[0].Object.Ref()
 	backoff := conflictBackoff
 	var (
@@ -72,7 +72,7 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 	for {
 		raw, err := client.GetRaw(ctx, ref)
 		diff := diffEntries(raw, err, changes)
-		var pending []*Change
+		var pending []*restoration
 		missing := 0
 		for _, c := range changes {
 			switch {
@@ -132,8 +132,8 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 }
 
 // resumeTracking prepares a resource without managedFields for restoreManagers, if any of the changes for it has appliers.
-func resumeTracking(ctx context.Context, client *kube.Client, changes []*Change) {
-	changes = slices.DeleteFunc(slices.Clone(changes), func(c *Change) bool { return !c.untracked || len(c.Appliers()) == 0 })
+func resumeTracking(ctx context.Context, client *kube.Client, changes []*restoration) {
+	changes = slices.DeleteFunc(slices.Clone(changes), func(c *restoration) bool { return !c.untracked || len(c.Appliers) == 0 })
 	if len(changes) == 0 {
 		return
 	}
@@ -147,8 +147,8 @@ func resumeTracking(ctx context.Context, client *kube.Client, changes []*Change)
 
 // restoreManagers gives the entries of the Restored changes for one resource back to their field managers. That takes a write
 // of its own, because the API server ignores managedFields in a write to the status, and gives added fields to their writer.
-func restoreManagers(ctx context.Context, client *kube.Client, changes []*Change) {
-	changes = slices.DeleteFunc(slices.Clone(changes), func(c *Change) bool { return c.State != Restored })
+func restoreManagers(ctx context.Context, client *kube.Client, changes []*restoration) {
+	changes = slices.DeleteFunc(slices.Clone(changes), func(c *restoration) bool { return c.State != Restored })
 	backoff := conflictBackoff
 	fieldsBeforeWrite := 0 // before the last write that was not rejected
 	var err error
@@ -160,7 +160,7 @@ func restoreManagers(ctx context.Context, client *kube.Client, changes []*Change
 			break
 		}
 		h := planHandover(raw, changes)
-		changes = slices.DeleteFunc(changes, func(c *Change) bool { return !h.changes[c] })
+		changes = slices.DeleteFunc(changes, func(c *restoration) bool { return !h.changes[c] })
 		if len(changes) == 0 || h.err != nil || h.ownFields == fieldsBeforeWrite {
 			err = cmp.Or(h.err, err, errManagersNotStored)
 			break
@@ -188,7 +188,7 @@ func restoreManagers(ctx context.Context, client *kube.Client, changes []*Change
 // a result that violates the schema as Invalid.
 func isTestFailure(err error) bool { return apierrors.IsInvalid(err) || apierrors.IsConflict(err) }
 
-func failAll(changes []*Change, err error) {
+func failAll(changes []*restoration, err error) {
 	for _, c := range changes {
 		c.fail(err)
 	}

@@ -30,7 +30,7 @@ var errTooManyManagers = errors.New("the recorded field managers would make the 
 // managers in their records. It moves only fields that undo's manager owns, so a forged record cannot take a field from anyone.
 type handover struct {
 	// changes holds the changes that have something to pass on. One patch may not cover all of them.
-	changes map[*Change]bool
+	changes map[*restoration]bool
 	// ownFields is the number of fields that undo's manager has before the patch.
 	ownFields int
 	patch     []byte
@@ -38,7 +38,7 @@ type handover struct {
 }
 
 // planHandover takes the JSON of a resource, and changes for one subresource whose entries it has. It performs no I/O.
-func planHandover(raw []byte, changes []*Change) handover {
+func planHandover(raw []byte, changes []*restoration) handover {
 	if len(changes) == 0 {
 		return handover{}
 	}
@@ -51,7 +51,7 @@ func planHandover(raw []byte, changes []*Change) handover {
 	own := stored.managers[ownIndex].FieldSet()
 	ownFirst := slices.Concat(stored.managers[ownIndex:ownIndex+1], stored.managers[:ownIndex], stored.managers[ownIndex+1:])
 
-	h := handover{changes: map[*Change]bool{}, ownFields: own.Size()}
+	h := handover{changes: map[*restoration]bool{}, ownFields: own.Size()}
 	released := fieldpath.NewSet()
 	gains := map[document.ManagerID]*fieldpath.Set{}
 	give := func(id document.ManagerID, fields *fieldpath.Set) {
@@ -97,14 +97,14 @@ func planHandover(raw []byte, changes []*Change) handover {
 
 // ownershipUnit is a part of a resource that is owned as a whole: an entry, or the atomic field that holds the entries.
 type ownershipUnit struct {
-	changes []*Change
+	changes []*restoration
 	parent  fieldpath.Path
 	claims  []document.Claim // who owns it now
 	heirs   []document.Claim // who should own it; these are untrusted
 }
 
 // ownershipUnits returns the units that hold the entries of the changes, which are for the given path.
-func ownershipUnits(managers []document.FieldManager, path document.FieldPath, changes []*Change) []ownershipUnit {
+func ownershipUnits(managers []document.FieldManager, path document.FieldPath, changes []*restoration) []ownershipUnit {
 	var entries []document.Entry
 	var units []ownershipUnit
 	for _, c := range changes {
@@ -116,7 +116,7 @@ func ownershipUnits(managers []document.FieldManager, path document.FieldPath, c
 			if recorded.Key != nil {
 				entry.Key, entry.Index = *recorded.Key, -1
 			}
-			unit := ownershipUnit{changes: []*Change{c}, parent: path.Managed()}
+			unit := ownershipUnit{changes: []*restoration{c}, parent: path.Managed()}
 			for _, manager := range recorded.Managers {
 				unit.heirs = append(unit.heirs, document.Claim{ManagerID: manager.ManagerID, Fields: manager.FieldSet()})
 			}
@@ -136,7 +136,7 @@ func ownershipUnits(managers []document.FieldManager, path document.FieldPath, c
 	for field := range claims[0][0].Fields.All() {
 		whole.parent = field[:len(field)-1].Copy()
 	}
-	if i := slices.IndexFunc(changes, func(c *Change) bool { return len(c.displaced) > 0 }); i >= 0 {
+	if i := slices.IndexFunc(changes, func(c *restoration) bool { return len(c.displaced) > 0 }); i >= 0 {
 		whole.heirs = changes[i].displaced
 	} else if i := slices.IndexFunc(units, func(u ownershipUnit) bool { return len(u.heirs) > 0 }); i >= 0 {
 		whole.heirs = units[i].heirs
@@ -145,7 +145,7 @@ func ownershipUnits(managers []document.FieldManager, path document.FieldPath, c
 }
 
 // noteDisplaced records in the changes who would lose an atomic field to a write that adds entries to it.
-func noteDisplaced(raw []byte, changes []*Change) {
+func noteDisplaced(raw []byte, changes []*restoration) {
 	managers := document.ParseManagers(raw)
 	for _, group := range groupByPath(changes) {
 		claims, atomic := document.Claims(managers, group[0].fieldPath(), make([]document.Entry, 1))
@@ -186,7 +186,7 @@ func parseStoredManagers(object []byte, apiVersion string) *storedManagers {
 
 // patch returns a JSON Patch that leaves undo's manager with the fields in kept, and adds the gains to the other managers.
 // It tests only the managers that it changes, so that it does not conflict with every write to a busy resource.
-func (s *storedManagers) patch(ownIndex int, kept *fieldpath.Set, gains map[document.ManagerID]*fieldpath.Set, c *Change) ([]byte, error) {
+func (s *storedManagers) patch(ownIndex int, kept *fieldpath.Set, gains map[document.ManagerID]*fieldpath.Set, c *restoration) ([]byte, error) {
 	pointer := func(index int) string { return "/metadata/managedFields/" + strconv.Itoa(index) }
 	ops := []document.Operation{document.Test("/metadata/uid", document.Quote(string(c.Object.UID)))}
 	var additions []document.Operation
@@ -217,7 +217,7 @@ func (s *storedManagers) patch(ownIndex int, kept *fieldpath.Set, gains map[docu
 
 // trackingPatch returns a JSON Patch that makes the API server record managers again. It stops doing so once managedFields is
 // empty, as it is if the removal has taken the last owned field.
-func trackingPatch(c *Change) []byte {
+func trackingPatch(c *restoration) []byte {
 	const pointer = "/metadata/managedFields"
 	parent := encodeManager(c.updater(parentManager), fieldpath.NewSet(c.fieldPath().Managed()), c.apiVersion())
 	return document.Encode([]document.Operation{
@@ -235,9 +235,9 @@ func encodeManager(id document.ManagerID, fields *fieldpath.Set, apiVersion stri
 	}{document.NewFieldManager(id, fields), apiVersion, "FieldsV1"})
 }
 
-func (c *Change) apiVersion() string { return c.Object.Ref().Resource.GroupVersion().String() }
+func (c *restoration) apiVersion() string { return c.Object.Ref().Resource.GroupVersion().String() }
 
 // updater returns the ID that the named manager has when it patches the change's entries.
-func (c *Change) updater(name string) document.ManagerID {
+func (c *restoration) updater(name string) document.ManagerID {
 	return document.ManagerID{Manager: name, Operation: metav1.ManagedFieldsOperationUpdate, Subresource: c.subresource()}
 }

@@ -68,7 +68,7 @@ func withoutGeneratedFields(obj *unstructured.Unstructured) *unstructured.Unstru
 }
 
 // isIncomplete reports whether undo created obj for the change, but has not finished restoring obj.
-func isIncomplete(c *Change, obj *unstructured.Unstructured) bool {
+func isIncomplete(c *restoration, obj *unstructured.Unstructured) bool {
 	return obj.GetAnnotations()[restoringAnnotation] == string(c.Object.UID)
 }
 
@@ -77,13 +77,13 @@ func hasContent(obj, manifest *unstructured.Unstructured) bool {
 }
 
 // newManifest returns the object to create for the latest record.
-func (c *Change) newManifest() *unstructured.Unstructured {
+func (c *restoration) newManifest() *unstructured.Unstructured {
 	obj, _ := decodeObject(c.sources[0].Manifest) // the record was validated
 	return withoutGeneratedFields(obj)
 }
 
 // planObject compares a deleted object with the cluster. It either sets c.Manifest, or marks the change as Unchanged.
-func planObject(ctx context.Context, client *kube.Client, c *Change) error {
+func planObject(ctx context.Context, client *kube.Client, c *restoration) error {
 	want := c.newManifest()
 	current := &unstructured.Unstructured{}
 	err := client.Get(ctx, c.Object.Ref(), current)
@@ -105,7 +105,7 @@ func planObject(ctx context.Context, client *kube.Client, c *Change) error {
 
 // restoreObject creates the object with a new UID, and then restores its status, which a create request ignores. An object with a
 // status carries restoringAnnotation until the last step, so that another run can resume after a failure.
-func restoreObject(ctx context.Context, client *kube.Client, c *Change) error {
+func restoreObject(ctx context.Context, client *kube.Client, c *restoration) error {
 	obj := c.newManifest()
 	savedStatus := obj.Object["status"]
 	if savedStatus != nil {
@@ -177,7 +177,7 @@ func mustMarshal(value any) json.RawMessage {
 // patchIncomplete sends the operations that build returns for the object, if any, and retries on conflict. It starts from current,
 // whose metadata it keeps up to date. It returns errObjectConflict if the object was not created for this change.
 func patchIncomplete(
-	ctx context.Context, client *kube.Client, c *Change, current *unstructured.Unstructured, subresource string,
+	ctx context.Context, client *kube.Client, c *restoration, current *unstructured.Unstructured, subresource string,
 	build func(*unstructured.Unstructured) []document.Operation,
 ) error {
 	isOutdated := false

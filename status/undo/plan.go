@@ -70,7 +70,13 @@ type Change struct {
 	Entries []status.RemovedEntry `json:"entries,omitempty"`
 	// Manifest is the object that is created.
 	Manifest json.RawMessage `json:"manifest,omitempty"`
+	// Appliers has the sorted names of the field managers that the records say had applied the entries.
+	Appliers []string `json:"-"`
+}
 
+// restoration is the work on one Change.
+type restoration struct {
+	*Change
 	// sources holds the valid records, newest first.
 	sources []source
 	// recorded holds the merged entries of sources.
@@ -96,8 +102,7 @@ const (
 	noteHandover      = "the entries are present, but still belong to the field manager " + fieldManager
 )
 
-// Appliers returns the sorted names of the field managers that the records say had applied the change's entries.
-func (c *Change) Appliers() []string {
+func (c *restoration) findAppliers() []string {
 	names := sets.New[string]()
 	for _, entry := range c.recorded {
 		for _, manager := range entry.Managers {
@@ -109,33 +114,35 @@ func (c *Change) Appliers() []string {
 	return sets.List(names)
 }
 
-func (c *Change) addNote(note string) {
+func (c *restoration) addNote(note string) {
 	c.Message = strings.TrimPrefix(c.Message+"; "+note, "; ")
 }
 
-func (c *Change) fieldPath() document.FieldPath { return findPath(c.sources[0].target, c.Path).Path }
+func (c *restoration) fieldPath() document.FieldPath {
+	return findPath(c.sources[0].target, c.Path).Path
+}
 
 // groupByPath returns the changes for each path, in the order of the paths. Each group starts with its newest change.
-func groupByPath(changes []*Change) [][]*Change {
-	byPath := map[string][]*Change{}
+func groupByPath(changes []*restoration) [][]*restoration {
+	byPath := map[string][]*restoration{}
 	for _, c := range changes {
 		byPath[c.Path] = append(byPath[c.Path], c)
 	}
-	var groups [][]*Change
+	var groups [][]*restoration
 	for _, path := range slices.Sorted(maps.Keys(byPath)) {
-		slices.SortStableFunc(byPath[path], func(a, b *Change) int { return b.sources[0].Time.Compare(a.sources[0].Time) })
+		slices.SortStableFunc(byPath[path], func(a, b *restoration) int { return b.sources[0].Time.Compare(a.sources[0].Time) })
 		groups = append(groups, byPath[path])
 	}
 	return groups
 }
 
-func (c *Change) restoresObject() bool { return c.Path == "" }
+func (c *restoration) restoresObject() bool { return c.Path == "" }
 
-func (c *Change) createsObject() bool { return c.State == Pending && c.restoresObject() }
+func (c *restoration) createsObject() bool { return c.State == Pending && c.restoresObject() }
 
-func (c *Change) subresource() string { return c.sources[0].target.Subresource() }
+func (c *restoration) subresource() string { return c.sources[0].target.Subresource() }
 
-func (c *Change) fail(err error) {
+func (c *restoration) fail(err error) {
 	c.State = Failed
 	// The API server quotes the values that it rejects, and one error can be repeated for thousands of changes.
 	c.Message = fmt.Sprintf("%.1000s", kube.Explain(err).Error())
@@ -143,12 +150,20 @@ func (c *Change) fail(err error) {
 
 // Plan is a set of changes for a user to review.
 type Plan struct {
-	// Changes is sorted by object, path and node.
-	Changes []*Change
 	// Skipped is the number of records without content. Those are actions on Nodes, and deletions without a backup.
 	Skipped int
 
-	client *kube.Client
+	changes []*restoration
+	client  *kube.Client
+}
+
+// Changes returns the changes, sorted by object, path and node. Apply updates them.
+func (p *Plan) Changes() []*Change {
+	changes := make([]*Change, len(p.changes))
+	for i, c := range p.changes {
+		changes[i] = c.Change
+	}
+	return changes
 }
 
 // IsRestorable reports whether a record has the content that was removed.
@@ -161,8 +176,8 @@ func IsRestorable(record status.UndoRecord) bool {
 func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoRecord, opts Options) *Plan {
 	restorable := slices.DeleteFunc(slices.Clone(records), func(r status.UndoRecord) bool { return !IsRestorable(r) })
 	client = client.WithFieldManager(fieldManager).WithoutRateLimit()
-	p := &Plan{Changes: collectChanges(restorable, &opts), Skipped: len(records) - len(restorable), client: client}
-	inParallel(p.pendingGroups(), func(group []*Change) {
+	p := &Plan{changes: collectChanges(restorable, &opts), Skipped: len(records) - len(restorable), client: client}
+	inParallel(p.pendingGroups(), func(group []*restoration) {
 		first := group[0]
 		if !first.restoresObject() {
 			planEntries(ctx, p.client, group)
@@ -179,7 +194,7 @@ func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoReco
 
 // Apply writes the pending changes, and sets their state to Restored or Failed. It can be repeated after any failure.
 func (p *Plan) Apply(ctx context.Context) {
-	resourceOf := func(group []*Change) schema.GroupVersionResource { return group[0].Object.Ref().Resource }
+	resourceOf := func(group []*restoration) schema.GroupVersionResource { return group[0].Object.Ref().Resource }
 	for pending := p.pendingGroups(); len(pending) > 0; {
 		resource, n := resourceOf(pending[0]), 1
 		for n < min(len(pending), groupsPerCheck) && resourceOf(pending[n]) == resource {
@@ -192,7 +207,7 @@ func (p *Plan) Apply(ctx context.Context) {
 			failAll(slices.Concat(batch...), err)
 			continue
 		}
-		inParallel(batch, func(group []*Change) {
+		inParallel(batch, func(group []*restoration) {
 			if first := group[0]; !first.restoresObject() {
 				resumeTracking(ctx, p.client, group)
 				restoreEntries(ctx, p.client, group)
@@ -208,7 +223,7 @@ func (p *Plan) Apply(ctx context.Context) {
 
 // inParallel calls fn for each group, for several objects at once. The groups of one object are adjacent, and take turns in their
 // order, because their writes would conflict.
-func inParallel(groups [][]*Change, fn func(group []*Change)) {
+func inParallel(groups [][]*restoration, fn func(group []*restoration)) {
 	var workers errgroup.Group
 	workers.SetLimit(parallelObjects)
 	for len(groups) > 0 {
@@ -230,7 +245,7 @@ func inParallel(groups [][]*Change, fn func(group []*Change)) {
 
 // PendingObjects returns the record of each object that Apply would create.
 func (p *Plan) PendingObjects() (records []status.UndoRecord) {
-	for _, c := range p.Changes {
+	for _, c := range p.changes {
 		if c.createsObject() {
 			records = append(records, *c.sources[0].UndoRecord)
 		}
@@ -240,12 +255,12 @@ func (p *Plan) PendingObjects() (records []status.UndoRecord) {
 
 // DropPendingObjects removes those objects from the plan.
 func (p *Plan) DropPendingObjects() {
-	p.Changes = slices.DeleteFunc(p.Changes, (*Change).createsObject)
+	p.changes = slices.DeleteFunc(p.changes, (*restoration).createsObject)
 }
 
 // Count returns the number of changes in a state.
 func (p *Plan) Count(state State) (n int) {
-	for _, c := range p.Changes {
+	for _, c := range p.changes {
 		if c.State == state {
 			n++
 		}
@@ -257,7 +272,7 @@ func (p *Plan) Count(state State) (n int) {
 // It leaves out the changes that the keep annotation protects, and those of the nodes for which isLive returns true.
 func (p *Plan) RemovedAgainBy(isLive func(node string) bool) sets.Set[string] {
 	targets := sets.New[string]()
-	for _, c := range p.Changes {
+	for _, c := range p.changes {
 		if c.State == Pending && !c.kept && !isLive(c.Node) {
 			targets.Insert(c.sources[0].Target)
 		}
@@ -267,15 +282,15 @@ func (p *Plan) RemovedAgainBy(isLive func(node string) bool) sets.Set[string] {
 
 // pendingGroups returns the pending changes, grouped so that one request can write each group. A group is either a single
 // change that creates an object, or all changes that add entries to the same object and subresource.
-func (p *Plan) pendingGroups() [][]*Change {
+func (p *Plan) pendingGroups() [][]*restoration {
 	type groupKey struct {
 		object         status.ObjectRef
 		subresource    string
 		restoresObject bool
 	}
-	var groups [][]*Change
+	var groups [][]*restoration
 	indexByKey := map[groupKey]int{}
-	for _, c := range p.Changes {
+	for _, c := range p.changes {
 		if c.State != Pending {
 			continue
 		}
@@ -293,16 +308,16 @@ func (p *Plan) pendingGroups() [][]*Change {
 
 // collectChanges validates the records, and merges them into one change for each deleted object, and for each object, path
 // and node that lost entries. Invalid records yield Failed changes. It does not read the cluster.
-func collectChanges(records []status.UndoRecord, opts *Options) []*Change {
+func collectChanges(records []status.UndoRecord, opts *Options) []*restoration {
 	type changeKey struct {
 		object              status.ObjectRef
 		path, node, refusal string
 	}
-	changes := map[changeKey]*Change{}
+	changes := map[changeKey]*restoration{}
 	for _, record := range newestFirst(records) {
 		target, err := validateRecord(record, opts)
 		if err != nil {
-			refused := &Change{Object: record.Object, Node: record.Node, Time: record.Time}
+			refused := &restoration{Change: &Change{Object: record.Object, Node: record.Node, Time: record.Time}}
 			refused.fail(err)
 			changes[changeKey{object: record.Object, node: record.Node, refusal: refused.Message}] = refused
 			continue
@@ -319,7 +334,7 @@ func collectChanges(records []status.UndoRecord, opts *Options) []*Change {
 		}
 		for key := range keys {
 			if changes[key] == nil {
-				changes[key] = &Change{Object: record.Object, Node: record.Node, Time: record.Time, Path: key.path, State: Pending}
+				changes[key] = &restoration{Change: &Change{Object: record.Object, Node: record.Node, Time: record.Time, Path: key.path, State: Pending}}
 			}
 			c := changes[key]
 			c.sources = append(c.sources, source{UndoRecord: record, target: target})
@@ -331,8 +346,9 @@ func collectChanges(records []status.UndoRecord, opts *Options) []*Change {
 
 	for _, c := range changes {
 		c.mergeRecords()
+		c.Appliers = c.findAppliers()
 	}
-	return slices.SortedFunc(maps.Values(changes), func(a, b *Change) int {
+	return slices.SortedFunc(maps.Values(changes), func(a, b *restoration) int {
 		return cmp.Or(
 			strings.Compare(a.Object.Ref().String(), b.Object.Ref().String()),
 			strings.Compare(a.Path, b.Path),

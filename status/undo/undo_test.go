@@ -240,7 +240,7 @@ func widgetWithStatus(statusJSON string) []byte {
 
 // applyChanges adds the missing entries of the changes to a resource, using the API server's JSON Patch library. It
 // returns the patched resource, and the diff from which the patch was built.
-func applyChanges(t *testing.T, resource []byte, changes []*Change) ([]byte, *entriesDiff) {
+func applyChanges(t *testing.T, resource []byte, changes []*restoration) ([]byte, *entriesDiff) {
 	t.Helper()
 	diff := diffEntries(resource, nil, changes)
 	if len(diff.operations) == 0 {
@@ -455,7 +455,7 @@ func FuzzUndo(f *testing.F) {
 			})
 		}
 
-		plan := &Plan{Changes: collectChanges(records, &testOptions)}
+		plan := &Plan{changes: collectChanges(records, &testOptions)}
 		for _, group := range plan.pendingGroups() {
 			first := group[0]
 			if first.restoresObject() {
@@ -476,7 +476,7 @@ func FuzzUndo(f *testing.F) {
 
 // checkObjectIsInTarget verifies that the change would create an object that the target "objects" in testOptions
 // selects. The object must be a gadget in the namespace "ns", have the label app=a, and be named after its node.
-func checkObjectIsInTarget(t *testing.T, c *Change) {
+func checkObjectIsInTarget(t *testing.T, c *restoration) {
 	t.Helper()
 	obj := c.newManifest()
 	isGadget := c.Object.Ref().Resource == gadgets && obj.GetAPIVersion() == "example.com/v1"

@@ -158,7 +158,7 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 	if !hasFile {
 		o.reviewObjects(cmd, plan, &review)
 	}
-	review.Changes, review.Skipped = plan.Changes, plan.Skipped
+	review.Changes, review.Skipped = plan.Changes(), plan.Skipped
 	return o.confirmAndApply(cmd, plan, &review, input.problems.Count, missingErr)
 }
 
@@ -326,7 +326,7 @@ func (o *undoOptions) readHistory(
 func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, review *printer.Undo, problems int, missingErr error) error {
 	// The changes are shared with the plan, so the result reflects their states after Apply.
 	result := &printer.UndoSummary{Undo: *review}
-	for _, change := range plan.Changes {
+	for _, change := range plan.Changes() {
 		if change.State == undo.Pending {
 			result.Attempted = append(result.Attempted, change)
 		}

@@ -81,8 +81,8 @@ func writeChanges(out *Buffer, changes []*undo.Change) {
 				}
 				out.Printf("  + %s\n", line)
 			}
-			if appliers := change.Appliers(); len(appliers) > 0 {
-				out.Printf("  # applied by %s\n", strings.Join(appliers, ", "))
+			if len(change.Appliers) > 0 {
+				out.Printf("  # applied by %s\n", strings.Join(change.Appliers, ", "))
 			}
 			if change.Manifest != nil {
 				for line := range strings.SplitSeq(indentJSON(change.Manifest), "\n") {

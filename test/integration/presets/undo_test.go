@@ -33,7 +33,7 @@ func (f *fixture) checkUndo(t *testing.T, server *apiserver.Server, before strin
 	for _, want := range []undo.State{undo.Restored, undo.Unchanged} {
 		restore := undo.NewPlan(t.Context(), f.client, file.Records, options)
 		restore.Apply(t.Context())
-		for _, change := range restore.Changes {
+		for _, change := range restore.Changes() {
 			if change.State != want {
 				t.Errorf("got %+v, want the state %s", change, want)
 			}
