@@ -1,7 +1,6 @@
 package undo
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,6 +11,7 @@ import (
 	utiljson "k8s.io/apimachinery/pkg/util/json"
 	"k8s.io/apimachinery/pkg/util/validation"
 
+	"github.com/unstale/unstale/internal/nesting"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
@@ -42,8 +42,8 @@ func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, e
 		return nil, errors.New("the record does not identify an object")
 	case len(validation.IsDNS1123Subdomain(record.Node)) > 0:
 		return nil, errors.New("the record has no valid node name")
-	case isDeeperThan(maxDepth, record.Manifest),
-		slices.ContainsFunc(record.Entries, func(e status.RemovedEntry) bool { return isDeeperThan(maxDepth, e.Value) }):
+	case nesting.Exceeds(record.Manifest, maxDepth),
+		slices.ContainsFunc(record.Entries, func(e status.RemovedEntry) bool { return nesting.Exceeds(e.Value, maxDepth) }):
 		return nil, errTooDeep
 	}
 
@@ -63,27 +63,8 @@ func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, e
 // validManagers returns the recorded managers that undo may write. Invalid ones are no reason to refuse their entry.
 func validManagers(recorded []document.FieldManager) []document.FieldManager {
 	return slices.DeleteFunc(slices.Clone(recorded[:min(len(recorded), document.MaxClaims)]), func(m document.FieldManager) bool {
-		return !m.IsValid() || m.Manager == fieldManager || isDeeperThan(maxManagerDepth, m.Fields)
+		return !m.IsValid() || m.Manager == fieldManager || nesting.Exceeds(m.Fields, maxManagerDepth)
 	})
-}
-
-func isDeeperThan(limit int, value json.RawMessage) bool {
-	decoder := json.NewDecoder(bytes.NewReader(value))
-	decoder.UseNumber() // otherwise, a number that overflows a float64 would end the check early
-
-	for depth := 0; depth <= limit; {
-		token, err := decoder.Token()
-		if err != nil {
-			return false // the end of the value, or invalid JSON, which other checks refuse
-		}
-		switch token {
-		case json.Delim('{'), json.Delim('['):
-			depth++
-		case json.Delim('}'), json.Delim(']'):
-			depth--
-		}
-	}
-	return true
 }
 
 // allowsRecord reports whether a sweep of the target could have produced the record.

@@ -12,6 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 	utilyaml "k8s.io/apimachinery/pkg/util/yaml"
 
+	"github.com/unstale/unstale/internal/nesting"
 	"github.com/unstale/unstale/status/document"
 )
 
@@ -38,7 +39,7 @@ func Structured(w io.Writer, format Format, value any) error {
 		return err
 	}
 	root := yamlNode(decoded)
-	if isDeep(text) {
+	if nesting.Exceeds(text, maxIndentedDepth) {
 		root.Style = yaml.FlowStyle
 	}
 
@@ -83,28 +84,10 @@ func yamlNode(value any) *yaml.Node {
 
 func indentJSON(text []byte) string {
 	var indented bytes.Buffer
-	if isDeep(text) || json.Indent(&indented, text, "", "  ") != nil {
+	if nesting.Exceeds(text, maxIndentedDepth) || json.Indent(&indented, text, "", "  ") != nil {
 		return string(text)
 	}
 	return indented.String()
-}
-
-func isDeep(text []byte) bool {
-	depth, inString := 0, false
-	for i := 0; i < len(text) && depth <= maxIndentedDepth; i++ {
-		switch c := text[i]; {
-		case c == '\\':
-			i++
-		case c == '"':
-			inString = !inString
-		case inString:
-		case c == '{' || c == '[':
-			depth++
-		case c == '}' || c == ']':
-			depth--
-		}
-	}
-	return depth > maxIndentedDepth
 }
 
 // Manifests writes YAML documents unchanged, or converts them to a stream of JSON objects if format is JSON.
