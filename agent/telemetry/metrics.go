@@ -129,7 +129,7 @@ func (m *Metrics) RegisterSources(s Sources) {
 		boolGauge("unstale_eligible", "Whether this agent can be elected as an owner (1) or not (0).", s.Eligible),
 		boolGauge("unstale_active", "Whether this agent is in the active set (1) or not (0).", s.Active),
 		healthCollector(s.Health),
-		newGossipCollector(s.Gossip),
+		gossipCollector(s.Gossip),
 		kernel.NewKeptCollector(s.Kept),
 		kernel.NewTombstoneCollector(s.Tombstones),
 	)
