@@ -11,6 +11,7 @@ import (
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
 )
 
@@ -91,18 +92,9 @@ func (r *Recorder) emitRecovery(log *zap.Logger, node corev1.ObjectReference, fi
 
 // removalMessage always lists the first key.
 func removalMessage(target string, keys []string) string {
-	listed := keys[:min(len(keys), maxEventKeys)]
-	for len(listed) > 1 && len(strings.Join(listed, "")) > maxEventKeysLength {
-		listed = listed[:len(listed)-1]
+	listed := min(len(keys), maxEventKeys)
+	for listed > 1 && len(strings.Join(keys[:listed], "")) > maxEventKeysLength {
+		listed--
 	}
-
-	noun := "nodes"
-	if len(keys) == 1 {
-		noun = "node"
-	}
-	message := fmt.Sprintf("removed the state of %d %s (target %s): %s", len(keys), noun, target, strings.Join(listed, ", "))
-	if more := len(keys) - len(listed); more > 0 {
-		message += fmt.Sprintf(" and %d more", more)
-	}
-	return message
+	return fmt.Sprintf("removed the state of %s (target %s): %s", phrase.Count(len(keys), "node"), target, phrase.List(keys, listed))
 }
