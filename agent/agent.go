@@ -141,7 +141,7 @@ func New(opts Options) (*Agent, error) {
 		client:    client,
 		access:    server.NewAuthorizer(reviewClient, log.Named("http")),
 		metrics:   metrics,
-		decisions: server.NewDecisionLog(),
+		decisions: &server.DecisionLog{},
 		started:   time.Now(),
 		phase:     "starting",
 	}

@@ -26,7 +26,7 @@ var debugEndpoints = []string{"status", "members", "owners", "targets", "release
 func newEmptyView(node string) *View {
 	return &View{
 		Node:        node,
-		Decisions:   NewDecisionLog(),
+		Decisions:   &DecisionLog{},
 		Conditions:  func() []Condition { return nil },
 		Health:      func() (v1alpha1.State, string) { return v1alpha1.OK, "" },
 		Status:      func() Status { return Status{Conditions: []Condition{}} },

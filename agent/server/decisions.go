@@ -20,15 +20,12 @@ type DecisionRecord struct {
 	verdict.Finding
 }
 
-// DecisionLog is a ring buffer of recent decisions. It is safe for concurrent use.
+// DecisionLog is a ring buffer of recent decisions. The zero value is empty. It is safe for concurrent use.
 type DecisionLog struct {
 	mu   sync.Mutex
 	ring []DecisionRecord // grows to maxDecisions, then the oldest is replaced
 	next int              // index of the oldest record once the ring is full
 }
-
-// NewDecisionLog returns an empty log.
-func NewDecisionLog() *DecisionLog { return &DecisionLog{} }
 
 // Add records the findings for one resource. If the log is full, they replace the oldest records.
 func (l *DecisionLog) Add(now time.Time, target, namespace, name string, findings []verdict.Finding) {

@@ -40,7 +40,7 @@ func joinKeys(decisions []DecisionRecord) string {
 func TestDecisionLogKeepsNewestRecords(t *testing.T) {
 	all := Query{Limit: maxDecisions}
 	now := time.Now()
-	decisions := NewDecisionLog()
+	decisions := &DecisionLog{}
 	if found := findRecords(decisions, all); found == nil || len(found) != 0 {
 		t.Errorf("empty log: got %v, want an empty, non-nil slice", found)
 	}
@@ -71,7 +71,7 @@ func TestDecisionLogKeepsNewestRecords(t *testing.T) {
 
 // TestDecisionLogFilters verifies the keys of the records that each query string selects, newest first.
 func TestDecisionLogFilters(t *testing.T) {
-	decisions := NewDecisionLog()
+	decisions := &DecisionLog{}
 	now := time.Now()
 	decisions.Add(now, "a", "ns", "one", []verdict.Finding{
 		{Key: "k1", Reason: verdict.NodeNotFound},
@@ -108,7 +108,7 @@ func TestDecisionLogFilters(t *testing.T) {
 // TestListDecisionsCountsOmittedMatches verifies that only the matching records beyond the limit count as omitted. The
 // log holds five records of target a and three of target b.
 func TestListDecisionsCountsOmittedMatches(t *testing.T) {
-	v := &View{Decisions: NewDecisionLog()}
+	v := &View{Decisions: &DecisionLog{}}
 	v.Decisions.Add(time.Now(), "a", "ns", "one", newFindings(0, 5))
 	v.Decisions.Add(time.Now(), "b", "ns", "one", newFindings(0, 3))
 
@@ -129,7 +129,7 @@ func TestListDecisionsCountsOmittedMatches(t *testing.T) {
 // TestDecisionLogConcurrentAccess runs four writers and four readers at once. The readers must see only complete
 // records, and the log must end up full, because the writers add more records than it holds.
 func TestDecisionLogConcurrentAccess(t *testing.T) {
-	d := NewDecisionLog()
+	d := &DecisionLog{}
 	var wg sync.WaitGroup
 	for range 4 {
 		wg.Go(func() {
