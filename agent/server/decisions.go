@@ -20,11 +20,10 @@ type DecisionRecord struct {
 	verdict.Finding
 }
 
-// DecisionLog is a ring buffer of recent decisions. The zero value is empty. It is safe for concurrent use.
+// DecisionLog holds the most recent decisions. The zero value is empty. It is safe for concurrent use.
 type DecisionLog struct {
-	mu   sync.Mutex
-	ring []DecisionRecord // grows to maxDecisions, then the oldest is replaced
-	next int              // index of the oldest record once the ring is full
+	mu      sync.Mutex
+	records []DecisionRecord // oldest first
 }
 
 // Add records the findings for one resource. If the log is full, they replace the oldest records.
@@ -32,13 +31,10 @@ func (l *DecisionLog) Add(now time.Time, target, namespace, name string, finding
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, f := range findings {
-		decision := DecisionRecord{Time: now.UTC(), Target: target, Namespace: namespace, Name: name, Finding: f}
-		if len(l.ring) < maxDecisions {
-			l.ring = append(l.ring, decision)
-			continue
+		if len(l.records) == maxDecisions {
+			l.records = l.records[1:]
 		}
-		l.ring[l.next] = decision
-		l.next = (l.next + 1) % maxDecisions
+		l.records = append(l.records, DecisionRecord{Time: now.UTC(), Target: target, Namespace: namespace, Name: name, Finding: f})
 	}
 }
 
@@ -46,7 +42,7 @@ func (l *DecisionLog) Add(now time.Time, target, namespace, name string, finding
 // that it encodes as a JSON array.
 func (l *DecisionLog) Find(q Query) (found []DecisionRecord, more int) {
 	l.mu.Lock()
-	records := slices.Concat(l.ring[l.next:], l.ring[:l.next]) // a copy, oldest first
+	records := slices.Clone(l.records)
 	l.mu.Unlock()
 
 	slices.Reverse(records)

@@ -60,7 +60,7 @@ func TestDecisionLogKeepsNewestRecords(t *testing.T) {
 		t.Errorf("got %d records from %s to %s, want the last %d", len(found), newest, oldest, maxDecisions)
 	}
 
-	// One call wraps around the ring several times.
+	// One call fills the log several times over.
 	const finalTotal = 5 * maxDecisions
 	decisions.Add(now, "a", "ns", "one", newFindings(total, finalTotal))
 	got := joinKeys(findRecords(decisions, Query{Limit: 2}))
