@@ -29,7 +29,6 @@ type page struct {
 	Now    timestamp
 	Search string // empty unless the page shows search results
 	Status Status
-	Uptime string
 
 	Summary      summary
 	Targets      []targetRow
@@ -58,7 +57,6 @@ func newPage(v *View, search string, now time.Time) *page {
 	targets := v.Targets()
 	decisions, _ := v.Decisions.Find(Query{Limit: maxDecisions})
 
-	p.Uptime = formatDuration(p.Status.Uptime.Duration)
 	p.Summary = summarize(v, &p.Status, targets)
 	p.addTargets(targets, decisions, term, now)
 	p.Members = newMemberSection(v.Members(), term, now)
