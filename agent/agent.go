@@ -265,7 +265,7 @@ func (a *Agent) buildComponents(cfg config.Gossip) {
 		return gossip.Member{Name: a.opts.Node, Address: a.cluster.Address()}
 	})
 	if cfg.Service != nil {
-		roster = election.ServiceRoster(a.client, serviceName(cfg.Service), a.cluster.Members)
+		roster = election.ServiceRoster(a.client, types.NamespacedName(*cfg.Service), a.cluster.Members)
 	}
 	a.elector = election.New(election.Options{
 		Node:          a.opts.Node,
@@ -373,7 +373,7 @@ func (a *Agent) newCluster(label string, cfg config.Gossip) (*gossip.Cluster, er
 	switch {
 	case cfg.Service != nil:
 		gossipCfg.Peers = func(ctx context.Context) ([]string, error) {
-			return election.ServicePeers(ctx, a.client, serviceName(cfg.Service), familyOf(advertise), cfg.Port)
+			return election.ServicePeers(ctx, a.client, types.NamespacedName(*cfg.Service), familyOf(advertise), cfg.Port)
 		}
 	case len(cfg.Peers) > 0:
 		gossipCfg.Peers = func(context.Context) ([]string, error) { return cfg.Peers, nil }
@@ -385,8 +385,4 @@ func (a *Agent) newCluster(label string, cfg config.Gossip) (*gossip.Cluster, er
 		a.opts.Gossip(&gossipCfg)
 	}
 	return gossip.New(gossipCfg)
-}
-
-func serviceName(service *config.ServiceReference) types.NamespacedName {
-	return types.NamespacedName{Namespace: service.Namespace, Name: service.Name}
 }

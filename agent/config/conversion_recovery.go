@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/tools/clientcmd"
 	"k8s.io/utils/ptr"
 
@@ -33,7 +34,7 @@ func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
 	}
 	for _, source := range c.NodeRecovery.Infrastructure {
 		opts.Infrastructure = append(opts.Infrastructure, noderecovery.InfrastructureSource{
-			Resource:   source.Resource.GroupVersionResource(),
+			Resource:   schema.GroupVersionResource(source.Resource),
 			Namespace:  source.Namespace,
 			ProviderID: source.Match.ProviderID,
 			Open:       newClientFactory(source.Kubeconfig, userAgent),

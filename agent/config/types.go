@@ -5,8 +5,6 @@ import (
 	"strconv"
 	"strings"
 
-	"k8s.io/apimachinery/pkg/runtime/schema"
-
 	"github.com/unstale/unstale/internal/duration"
 	"github.com/unstale/unstale/status"
 )
@@ -123,11 +121,6 @@ type Resource struct {
 	Version string `json:"version"`
 	// Resource is the lowercase plural name, such as widgets. Required.
 	Resource string `json:"resource"`
-}
-
-// GroupVersionResource converts r to the type that API clients use.
-func (r Resource) GroupVersionResource() schema.GroupVersionResource {
-	return schema.GroupVersionResource{Group: r.Group, Version: r.Version, Resource: r.Resource}
 }
 
 // Percent is an integer percentage. Its text form includes the percent sign, as in "40%".

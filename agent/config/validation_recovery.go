@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
@@ -51,7 +52,7 @@ func validateConditionDuration(d *duration.Duration, fldPath *field.Path) field.
 
 func validateInfrastructureSource(source *InfrastructureSource, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
-		status.ValidateResource(source.Resource.GroupVersionResource(), fldPath.Child("resource")),
+		status.ValidateResource(schema.GroupVersionResource(source.Resource), fldPath.Child("resource")),
 		status.ValidateSyntax(source.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
 	)
 	if source.Match.ProviderID == nil {
