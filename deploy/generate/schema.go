@@ -136,11 +136,7 @@ func configSchema() schema {
 	delete(properties, "apiVersion")
 	delete(properties, "kind")
 
-	var presetNames []string
-	for _, preset := range config.Presets() {
-		presetNames = append(presetNames, preset.Name)
-	}
-	properties["presets"] = schema{"type": "array", "uniqueItems": true, "items": enumSchema(presetNames...)}
+	properties["presets"] = schema{"type": "array", "uniqueItems": true, "items": enumSchema(config.PresetNames()...)}
 	properties["maxRemovals"] = schema{"type": "integer", "minimum": 1, "maximum": status.MaxRemovalsLimit}
 
 	// Both lists have the same Go type.
