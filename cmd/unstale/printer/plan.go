@@ -231,14 +231,12 @@ func writeMessages(out *Buffer, targets []status.TargetReport, wide bool) {
 func (p *Plan) writeTable(out *Buffer) {
 	rows := [][]any{{"TARGET", "RESOURCE", "PATH", "NODE/IP", "VERDICT", "REASON", "MESSAGE"}}
 	for _, target := range p.Targets {
-		for _, resource := range target.Resources {
-			for _, f := range resource.Findings {
-				if !p.ShowAll && f.IsRoutine() {
-					continue
-				}
-				object := cache.NewObjectName(resource.Namespace, resource.Name).String()
-				rows = append(rows, []any{target.Target, object, f.Path, Quote(f.Key), verdictOf(&f), f.Reason, messageOf(&f)})
+		for _, it := range itemsOf(&target) {
+			if !p.ShowAll && it.IsRoutine() {
+				continue
 			}
+			object := cache.NewObjectName(it.resource.Namespace, it.resource.Name).String()
+			rows = append(rows, []any{target.Target, object, it.Path, Quote(it.Key), verdictOf(&it.Finding), it.Reason, messageOf(&it.Finding)})
 		}
 	}
 	out.Table(rows)
