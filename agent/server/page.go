@@ -109,10 +109,8 @@ type timestamp struct {
 	now  time.Time // when the page is rendered
 }
 
-// IsZero reports whether the time is unset.
 func (t timestamp) IsZero() bool { return t.time.IsZero() }
 
-// RFC3339 returns the full date and time.
 func (t timestamp) RFC3339() string { return t.time.UTC().Format(time.RFC3339) }
 
 // String returns the time of day, preceded by the date unless that is today.

@@ -15,7 +15,6 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
-// emitChanges writes the log entries and Events for the changed findings of one resource.
 func (r *Recorder) emitChanges(report *status.TargetReport, resource *status.ResourceReport, changes []verdict.Finding) {
 	object := resource.ObjectReference()
 	log := r.opts.Logger.With(zap.String("target", report.Target))

@@ -21,7 +21,6 @@ func presetsTable() string {
 	return rows.String()
 }
 
-// presetAction summarizes whether the targets of a preset remove stale state or only report it.
 func presetAction(p *config.Preset) string {
 	targets := slices.Concat(p.Entries, p.Objects)
 	switch {

@@ -31,7 +31,6 @@ func terminalWidth(w io.Writer) int {
 	return width
 }
 
-// ANSI escape sequences.
 const (
 	ansiRed       = "\x1b[31m"
 	ansiGreen     = "\x1b[32m"
