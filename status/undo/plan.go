@@ -74,6 +74,11 @@ type Change struct {
 	Appliers []string `json:"-"`
 }
 
+// InState returns the changes that have the state, in their order.
+func InState(changes []*Change, state State) []*Change {
+	return slices.DeleteFunc(slices.Clone(changes), func(c *Change) bool { return c.State != state })
+}
+
 // restoration is the work on one Change.
 type restoration struct {
 	*Change
@@ -256,16 +261,6 @@ func (p *Plan) PendingObjects() (records []status.UndoRecord) {
 // DropPendingObjects removes those objects from the plan.
 func (p *Plan) DropPendingObjects() {
 	p.changes = slices.DeleteFunc(p.changes, (*restoration).createsObject)
-}
-
-// Count returns the number of changes in a state.
-func (p *Plan) Count(state State) (n int) {
-	for _, c := range p.changes {
-		if c.State == state {
-			n++
-		}
-	}
-	return n
 }
 
 // RemovedAgainBy returns the names of the targets that would remove a pending change again, if agents enforce them.

@@ -195,7 +195,7 @@ func (f *recordFilter) describeLeftOut() (warnings []string) {
 
 // warnOfAgents returns a warning if running agents would remove again what the plan restores, or if that cannot be checked.
 func warnOfAgents(ctx context.Context, client *kube.Client, plan *undo.Plan, reports []*v1alpha1.SweepReport, reportsErr error) []string {
-	if plan.Count(undo.Pending) == 0 {
+	if len(undo.InState(plan.Changes(), undo.Pending)) == 0 {
 		return nil
 	}
 	remedy := "pause them first"
@@ -325,12 +325,7 @@ func (o *undoOptions) readHistory(
 // input has problems, or else missingErr.
 func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, review *printer.Undo, problems int, missingErr error) error {
 	// The changes are shared with the plan, so the result reflects their states after Apply.
-	result := &printer.UndoSummary{Undo: *review}
-	for _, change := range plan.Changes() {
-		if change.State == undo.Pending {
-			result.Attempted = append(result.Attempted, change)
-		}
-	}
+	result := &printer.UndoSummary{Undo: *review, Attempted: undo.InState(plan.Changes(), undo.Pending)}
 
 	out, format := o.planOutput(cmd)
 	if err := errors.Join(cmd.Context().Err(), printer.Print(out, format, &result.Undo)); err != nil {
@@ -358,7 +353,7 @@ func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, revie
 			return err
 		}
 	}
-	if failed := plan.Count(undo.Failed) + plan.Skipped + problems; failed > 0 {
+	if failed := len(undo.InState(plan.Changes(), undo.Failed)) + plan.Skipped + problems; failed > 0 {
 		return fmt.Errorf("%s cannot be undone", phrase.Count(failed, "removal"))
 	}
 	if review.Withheld > 0 {

@@ -25,6 +25,8 @@ type Undo struct {
 	Hints       []Hint `json:"-"`
 }
 
+func (u *Undo) count(state undo.State) int { return len(undo.InState(u.Changes, state)) }
+
 // WriteText shows the content of every pending write, followed by the changes that cannot be restored and the totals.
 func (u *Undo) WriteText(out *Buffer) {
 	u.writeContext(out)
@@ -41,8 +43,7 @@ func (u *Undo) WriteText(out *Buffer) {
 			"%d skipped. \"kubectl get removals\" lists them.\n", u.Skipped)
 	}
 	u.writeWarnings(out)
-	counts := countStates(u.Changes)
-	out.Printf("%d to restore, %d unchanged, %d cannot be restored", counts[undo.Pending], counts[undo.Unchanged], counts[undo.Failed]+u.Skipped)
+	out.Printf("%d to restore, %d unchanged, %d cannot be restored", u.count(undo.Pending), u.count(undo.Unchanged), u.count(undo.Failed)+u.Skipped)
 	if u.Withheld > 0 {
 		out.Printf(", %d left out", u.Withheld)
 	}
@@ -110,33 +111,21 @@ func (u *UndoSummary) WriteText(out *Buffer) {
 			lastWarning = change.Warning
 		}
 	}
-	counts := countStates(u.Changes)
-	out.Printf("%d restored, %d unchanged, %d not restored.\n", counts[undo.Restored], counts[undo.Unchanged], counts[undo.Failed]+u.Skipped+u.Withheld)
-	if counts[undo.Restored] > 0 {
+	out.Printf("%d restored, %d unchanged, %d not restored.\n", u.count(undo.Restored), u.count(undo.Unchanged), u.count(undo.Failed)+u.Skipped+u.Withheld)
+	if u.count(undo.Restored) > 0 {
 		out.Printf("Agents that enforce the target will remove stale state again, unless the object has the annotation %s=true.\n", document.KeepAnnotation)
 	}
 	writeHints(out, u.Hints)
 }
 
 func writeFailures(out *Buffer, changes []*undo.Change) {
-	for _, change := range changes {
-		if change.State != undo.Failed {
-			continue
-		}
+	for _, change := range undo.InState(changes, undo.Failed) {
 		location := DescribeObject(change.Object)
 		if change.Path != "" {
 			location += ", " + change.Path
 		}
 		out.Printf("Cannot restore %s, node %s: %s\n", location, Quote(change.Node), change.Message)
 	}
-}
-
-func countStates(changes []*undo.Change) map[undo.State]int {
-	counts := map[undo.State]int{}
-	for _, c := range changes {
-		counts[c.State]++
-	}
-	return counts
 }
 
 // DescribeObject returns the resource and name of an object, such as "gpupools.acme.io default/main".
