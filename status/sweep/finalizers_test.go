@@ -368,10 +368,10 @@ func TestUndoFinalizers(t *testing.T) {
 			} else {
 				f.expectFinalizers(tc.wantFinalizers...)
 			}
-			if removed == 0 || len(plan.Changes) != removed {
-				t.Fatalf("got %d changes for %d removals", len(plan.Changes), removed)
+			if removed == 0 || len(plan.Changes()) != removed {
+				t.Fatalf("got %d changes for %d removals", len(plan.Changes()), removed)
 			}
-			for _, change := range plan.Changes {
+			for _, change := range plan.Changes() {
 				expectEqual(t, "restored", change.State == undo.Restored, tc.wantRestored)
 				if !strings.Contains(change.Message, tc.wantMessage) {
 					t.Errorf("got %s with message %q, want the message %q", change.State, change.Message, tc.wantMessage)

@@ -127,7 +127,7 @@ func TestWritesDoNotEraseNewFields(t *testing.T) {
 			plan := undo.NewPlan(f.Context(), f.newClient(), records, undo.Options{Targets: []status.Target{f.target}})
 			return func() string {
 				plan.Apply(f.Context())
-				return plan.Changes[0].Message
+				return plan.Changes()[0].Message
 			}
 		},
 	} {
