@@ -1,6 +1,7 @@
 package scrub
 
 import (
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -58,11 +59,7 @@ func (s *schedule) update(releases []*podip.Release, gracePeriod time.Duration) 
 		added = append(added, release)
 	}
 
-	for release := range s.entries {
-		if !current[release] {
-			delete(s.entries, release)
-		}
-	}
+	maps.DeleteFunc(s.entries, func(r *podip.Release, _ *scheduleEntry) bool { return !current[r] })
 	return added
 }
 
