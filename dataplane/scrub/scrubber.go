@@ -290,10 +290,7 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 	cachedPods := s.tracker.Pods()
 	s.mu.Unlock()
 
-	filter := dataplane.NewIPFilter()
-	for ip := range sw.due {
-		filter.Add(ip)
-	}
+	filter := dataplane.NewIPFilter(slices.Collect(maps.Keys(sw.due))...)
 	sw.readTables(ctx, s.Targets, filter)
 	if ctx.Err() != nil {
 		return
