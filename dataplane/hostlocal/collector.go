@@ -132,10 +132,7 @@ func (c *Collector) checkNetwork(
 	findings := make([]scrub.Finding, len(reservations))
 	var leaked []*scrub.Finding
 	for i, r := range reservations {
-		since, wasUnused := previous[r]
-		if !wasUnused {
-			since = now
-		}
+		since := cmp.Or(previous[r], now)
 		f := &findings[i]
 		f.Entry = r.entry()
 		f.Decision = decide(r, pods, host, since, now)
