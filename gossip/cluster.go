@@ -62,9 +62,7 @@ const (
 func New(cfg Config) (*Cluster, error) {
 	cfg.Logger = cmp.Or(cfg.Logger, zap.NewNop())
 	cfg.AdvertiseAddress = cmp.Or(cfg.AdvertiseAddress, cfg.BindAddress)
-	if cfg.StartTime.IsZero() {
-		cfg.StartTime = time.Now()
-	}
+	cfg.StartTime = cmp.Or(cfg.StartTime, time.Now())
 	if cfg.Transport == nil {
 		cfg.Transport = NewSocketTransport
 	}
