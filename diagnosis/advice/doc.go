@@ -6,5 +6,6 @@
 //   - locks.go has the steps that release a lock, and guesses.go those for state that only the user can call stale.
 //   - hints.go chooses the sweeps and the nodes that the scan, why and status suggest.
 //   - plan.go has the warnings and hints of a plan or a sweep, and coverage.go says what a command has left out.
-//   - recovery.go announces what node recovery is about to do, and undo.go has the decisions and warnings of undo.
+//   - recovery.go announces what node recovery is about to do, and undo.go chooses the history and the objects that
+//     undo uses, and warns of agents that would remove them again.
 package advice

@@ -2,6 +2,7 @@ package advice
 
 import (
 	"fmt"
+	"strings"
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
@@ -9,7 +10,9 @@ import (
 	"github.com/unstale/unstale/diagnosis/selection"
 	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/undo"
 )
 
 // ChooseHistory returns the SweepReport whose history undo reads, and warns of what that leaves out. configured is report.name.
@@ -51,8 +54,20 @@ func ReviewObjects(names []string, flags UndoFlags) (stayInPlan bool, warning st
 	return false, leftOut + ", because " + forgery + ", and these are too many for one question"
 }
 
-// EnforcedTargets returns the targets from which running agents would remove again what undo restores.
-func EnforcedTargets(reports []*v1alpha1.SweepReport, now kube.Time) sets.Set[string] {
+// WarnOfAgents returns a warning if running agents would remove again what the plan restores, or if reportsErr leaves that open.
+// It calls isLive only if they enforce a target.
+func WarnOfAgents(plan *undo.Plan, reports []*v1alpha1.SweepReport, reportsErr error, now kube.Time, isLive func(node string) bool) []string {
+	if len(undo.InState(plan.Changes(), undo.Pending)) == 0 {
+		return nil
+	}
+	remedy := "pause them first"
+	if len(plan.PendingObjects()) == 0 { // a deleted object cannot be annotated
+		remedy += ", or annotate the resource with " + document.KeepAnnotation + "=true"
+	}
+	if reportsErr != nil {
+		return []string{fmt.Sprintf("cannot check whether agents would remove this again (%v); if any are running, %s", reportsErr, remedy)}
+	}
+
 	enforced := sets.New[string]()
 	for _, report := range reports {
 		state, _ := report.Status.State(now.Nearest(report.Status.LastHeartbeatTime.Time))
@@ -62,5 +77,12 @@ func EnforcedTargets(reports []*v1alpha1.SweepReport, now kube.Time) sets.Set[st
 			}
 		}
 	}
-	return enforced
+	if enforced.Len() == 0 {
+		return nil
+	}
+	targets := sets.List(enforced.Intersection(plan.RemovedAgainBy(isLive)))
+	if len(targets) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("running agents enforce %s, so they will remove the state of deleted nodes again; %s", strings.Join(targets, ", "), remedy)}
 }

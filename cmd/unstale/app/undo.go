@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,7 +21,6 @@ import (
 	"github.com/unstale/unstale/internal/duration"
 	"github.com/unstale/unstale/internal/phrase"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/undo"
@@ -152,9 +151,15 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		CreateObjects:      o.createObjects || !hasFile, // reviewObjects decides about those of the history
 		UnconfirmedObjects: input.unconfirmedObjects,
 	})
+	nodes := liveness.NewTracker(client, nil)
+	loadNodes := sync.OnceFunc(func() { nodes.Load(cmd.Context()) }) // if this fails, no Node counts as live, which errs toward the warning
+	isLive := func(node string) bool {
+		loadNodes()
+		return nodes.Lookup(node).Node != ""
+	}
 	review := printer.Undo{Header: o.newHeader("Undo", client.Config().Host)}
 	review.AgentConfigurations = sources
-	review.Warnings = slices.Concat(input.problems.Messages(), input.warnings, warnOfAgents(cmd.Context(), client, plan, reports, reportsErr))
+	review.Warnings = slices.Concat(input.problems.Messages(), input.warnings, advice.WarnOfAgents(plan, reports, reportsErr, client.Now(), isLive))
 	if !hasFile {
 		o.reviewObjects(cmd, plan, &review)
 	}
@@ -191,33 +196,6 @@ func (f *recordFilter) describeLeftOut() (warnings []string) {
 		warnings = append(warnings, fmt.Sprintf("left out %s of other nodes, because of --node", phrase.Count(f.ofOtherNodes, "record")))
 	}
 	return warnings
-}
-
-// warnOfAgents returns a warning if running agents would remove again what the plan restores, or if that cannot be checked.
-func warnOfAgents(ctx context.Context, client *kube.Client, plan *undo.Plan, reports []*v1alpha1.SweepReport, reportsErr error) []string {
-	if len(undo.InState(plan.Changes(), undo.Pending)) == 0 {
-		return nil
-	}
-	remedy := "pause them first"
-	if len(plan.PendingObjects()) == 0 { // a deleted object cannot be annotated
-		remedy += ", or annotate the resource with " + document.KeepAnnotation + "=true"
-	}
-	if reportsErr != nil {
-		return []string{fmt.Sprintf("cannot check whether agents would remove this again (%v); if any are running, %s", reportsErr, remedy)}
-	}
-	enforced := advice.EnforcedTargets(reports, client.Now())
-	if enforced.Len() == 0 {
-		return nil
-	}
-
-	tracker := liveness.NewTracker(client, nil)
-	tracker.Load(ctx) // if this fails, no Node counts as live, which errs toward the warning
-	targets := enforced.Intersection(plan.RemovedAgainBy(func(node string) bool { return tracker.Lookup(node).Node != "" }))
-	if targets.Len() == 0 {
-		return nil
-	}
-	return []string{fmt.Sprintf("running agents enforce %s, so they will remove the state of deleted nodes again; %s",
-		strings.Join(sets.List(targets), ", "), remedy)}
 }
 
 type undoInput struct {
