@@ -218,8 +218,8 @@ func beyondTheAgents(p *Plan, w *warnings) {
 			removes := target.FromPreset && report.Mode == status.Enforce && report.Count(verdict.Remove) > 0
 			return removes && !slices.ContainsFunc(r.Targets, func(theirs status.Target) bool { return selection.Covers(&theirs, target) })
 		}
-		// Even an outdated report shows that someone has chosen targets.
-		if len(r.Report.Status.Targets) > 0 && slices.ContainsFunc(shown, exceedsAgents) {
+		// Even an outdated report shows that someone has chosen targets. An invalid configuration lets no agent start and report.
+		if (len(r.Report.Status.Targets) > 0 || r.Err != nil) && slices.ContainsFunc(shown, exceedsAgents) {
 			w.add(fmt.Sprintf("this plan uses the built-in presets, so it may include state that the agents of SweepReport %s "+
 				"leave out on purpose; to exclude that state, pass %s", r.Report.Name, configFlagOrError(r)))
 		}

@@ -217,6 +217,8 @@ func TestPlanWarnsAboutPresetsThatAgentsLack(t *testing.T) {
 	f.runBare("plan").expect(t, exitOK, "Remove 3 entries").expectAbsent(t, warning)
 	f.setReport(f.nodes[0], 0)
 	f.runBare("plan").expect(t, exitOK, "Remove 3 entries").expectAbsent(t, warning)
+	f.deploy("presets: [nri-plugins]\nenforce: [nri-plugin]") // no agent can start, so the report has no targets
+	f.runBare("sweep", "--yes", "--dry-run").expect(t, exitOK, strings.TrimSpace(unnamed)+", or fix this error: ", "invalid configuration")
 	f.deploy("presets: [nri-plugins]", "nri-topology-aware")
 	f.runBare("plan").expect(t, exitOK, "Remove 3 entries").expectAbsent(t, warning, "--config")
 	f.forbidConfigMap()
