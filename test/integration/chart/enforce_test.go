@@ -226,6 +226,18 @@ func TestChartAndAgentAgree(t *testing.T) {
 	}
 }
 
+func TestNotesSuggestPlanWithoutReport(t *testing.T) {
+	t.Parallel()
+	s := apiserver.Start(t)
+	createNamespaces(t, s, "unstale")
+	s.CreateNodes(t, presets.LiveNodes...)
+	presets.Apply(t, s, "volcano")
+	notes := runHelmScript(t, s, `helm install unstale CHART --namespace unstale --set-json 'config={"presets": ["volcano"], "report": {"name": ""}}'`)
+	if plan := string(runCLI(t, s.Kubeconfig, findCLIArgs(t, notes, "plan")...)); !strings.Contains(plan, "remove nothing from volcano") {
+		t.Errorf("the plan does not say that volcano has stale state and is not enforced:\n%s", plan)
+	}
+}
+
 func TestNotesMentionPause(t *testing.T) {
 	for _, paused := range []bool{false, true} {
 		notes, err := renderNotes(t, fmt.Sprint("presets: [nfd], enforce: [nfd], paused: ", paused))
