@@ -6,12 +6,12 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// role is the part of the report that an agent writes. Each role also writes the parts of those before it.
+// role is the part of the report that an agent writes. Each role also covers the parts of those before it.
 type role int
 
 const (
 	observer role = iota // writes its removals and what it knows about Nodes
-	fallback             // writes its rows and the sums, and will stand in if the heartbeats stop
+	fallback             // ranks highest but is ineligible; writes its rows and the sums, and stands in if the heartbeats stop
 	elected              // writes the Ready condition
 	standIn              // writes the heartbeat, to explain why it is ineligible while the report has no owner
 	owner                // writes the list of agents

@@ -53,7 +53,8 @@ type Evidence struct {
 // the entry is stale, and a later pod that needs the entry would get it back. docs/reference/reasons.md describes the reasons.
 //
 // The common rule is that an entry is stale if its IP was released, the grace period has ended, and nothing claims the IP.
-// Four amendments can then change that decision.
+// Four amendments can then change that decision: for a connection, for a new holder of the IP that the entry is not meant for,
+// for a strategy's veto, and for an IP that can move to another node.
 func Decide(e Evidence) verdict.Decision {
 	// The IP must have been released, and the grace period must have ended.
 	if decision, decided := Precheck(e); decided {

@@ -1,5 +1,5 @@
-// Package app implements the commands of unstale, one per file. It translates flags, signals and exit codes. Packages
-// agent, status and diagnosis decide and do the work, and package printer formats the results.
+// Package app implements the commands of unstale. It translates flags, signals and exit codes. Packages agent, status and
+// diagnosis decide and do the work, and package printer formats the results.
 package app
 
 import (
