@@ -96,9 +96,14 @@ func (c *cluster) refreshAgents(ctx context.Context) error {
 	return c.agents.Refresh(ctx)
 }
 
-// readAgents calls refreshAgents only once, which is enough for a command that removes nothing. adviser reports the error.
+// readAgents reads the SweepReports once, which is enough for a command that removes nothing. It makes a second attempt after a
+// failure, because without them, a running machine can look gone. adviser reports the error.
 func (c *cluster) readAgents() error {
-	c.agentsOnce.Do(func() { c.agentsErr = c.refreshAgents(c.cmd.Context()) })
+	c.agentsOnce.Do(func() {
+		if c.refreshAgents(c.cmd.Context()) != nil {
+			c.agentsErr = c.refreshAgents(c.cmd.Context())
+		}
+	})
 	return c.agentsErr
 }
 

@@ -126,6 +126,16 @@ func TestWarnsIfSweepReportIsUnusable(t *testing.T) {
 	}
 }
 
+func TestOneFailedReadDoesNotHideAgents(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t))
+	f.setReport("gone-a", 0)
+	for _, args := range [][]string{{"plan"}, {"sweep", "--dry-run"}, {"why", "gone-a"}} {
+		busy := apiserver.StatusFault(http.StatusTooManyRequests, metav1.StatusReasonTooManyRequests, "busy")
+		f.proxy.SetFault(apiserver.On("LIST sweepreports.unstale.dev", busy).Times(1))
+		f.runBare(args...).expect(t, exitOK, "agent is running").expectAbsent(t, "might still be running")
+	}
+}
+
 // TestNodeFlag verifies that --node limits plan, its hint and sweep to a name that was never seen as a Node, and says why
 // another name has no effect.
 func TestNodeFlag(t *testing.T) {
