@@ -226,6 +226,7 @@ linters:
             - github.com/unstale/unstale/agent/noderecovery
             - github.com/unstale/unstale/api
             - github.com/unstale/unstale/diagnosis
+            - github.com/unstale/unstale/internal/nesting
             - github.com/unstale/unstale/internal/phrase
             - github.com/unstale/unstale/status
           deny:
