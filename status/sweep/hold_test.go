@@ -226,7 +226,10 @@ func TestHoldFromClockThatIsAhead(t *testing.T) {
 			for _, node := range replacements {
 				f.items[node] = initialValue
 			}
+			// The report arrives after the first read, so the deletions seem to be later than the change of owner.
 			f.start()
+			f.sweep()
+			f.clock.Step(time.Second)
 			f.tracker.AddDeletions(deleted)
 			f.sweep()
 			f.expectState(f.sweepAfter(time.Hour-time.Second), status.TooManyStale)
