@@ -1,6 +1,9 @@
 package verdict
 
 const (
+	// WhenToResume ends the advice to pause the agents while deleted Nodes are brought back. With the chart, resuming is an upgrade,
+	// whose validation Job hangs for as long as its pod gets no IP.
+	WhenToResume = "resume when all are back and their pod network works"
 	// CheckPodNetwork follows the advice to bring a deleted Node back, and needs ReturnedNodeURL as its link. The new Node can get another
 	// podCIDR, while flannel keeps the old one. With Cilium, its pod network is partly broken. The sentence names no test and no reboot,
 	// because once several Nodes have returned, a test from a broken one blames the wrong machine.
@@ -65,7 +68,7 @@ var entryHelp = HelpSection{
 			Name: "AgentWithoutNode", Verdict: "Keep",
 			Meaning: "The Node has been missing for a grace period, but its unstale agent is still running.",
 			Advice: "If one Node was deleted by mistake, restart its kubelet now. " +
-				"If several were, or you cannot do it at once, first pause the agents, and resume when all are back. " +
+				"If several were, or you cannot do it at once, first pause the agents, and " + WhenToResume + ". " +
 				CheckPodNetwork + " " + ReturnedNodeURL + " " +
 				"If the Node is meant to be gone, stop that Node's pods on its machine, including the agent, but not an API server or etcd.",
 		},

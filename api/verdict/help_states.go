@@ -41,7 +41,7 @@ var stateHelp = HelpSection{
 		{
 			Name:    "TooManyStale",
 			Meaning: "So many nodes are gone that it looks like a mass deletion: at least five, and more than the share in `maxStale`. Agents hold the removals, usually for an hour.",
-			Advice: "If the Nodes were deleted by mistake, first pause the agents with `paused: true`. Then restore the Nodes, and resume when all are back. " +
+			Advice: "If the Nodes were deleted by mistake, first pause the agents with `paused: true`. Then restore the Nodes, and " + WhenToResume + ". " +
 				CheckPodNetwork + " " + ReturnedNodeURL + " " +
 				"If they are gone for good, you can skip the wait with the sweep that `unstale status` prints.",
 		},

@@ -177,8 +177,8 @@ func checkRenamedHost(f *facts) *stuck.Step {
 // the pause does, because the repair can take longer than a hold. The caller must add verdict.ReturnedNodeURL.
 func registerOrStop(node string) string {
 	return "If one Node was deleted by mistake, restart its kubelet now. If several were, or you cannot do it at once, first pause the agents, " +
-		"and resume when all are back. " + verdict.CheckPodNetwork + " If the Node is meant to be gone, stop its pods on the machine of " + node +
-		", including the agent, but not an API server or etcd."
+		"and " + verdict.WhenToResume + ". " + verdict.CheckPodNetwork + " If the Node is meant to be gone, stop its pods on the machine of " +
+		node + ", including the agent, but not an API server or etcd."
 }
 
 func repairKubelet(f *facts) *stuck.Step {

@@ -18,6 +18,7 @@ import (
 
 // TestStepAfterMistakenDeletion verifies the order of the actions, because only a restart within about a minute saves a Node's pods.
 // The check of the pod network and its link must follow each restart, and nothing else. Only the linked page may order a reboot.
+// A resume must wait for the pod network, because the chart's upgrade hangs without one.
 func TestStepAfterMistakenDeletion(t *testing.T) {
 	stepFor := func(n stuck.Node) string {
 		n.Name, n.State = "w", stuck.Deleted
@@ -36,15 +37,15 @@ func TestStepAfterMistakenDeletion(t *testing.T) {
 		return stepFor(n)
 	}
 	renamed := stuck.Node{AgentRuns: true, RenamedTo: "w.example.com"}
-	actions := regexp.MustCompile(`restart|pause|resume|wait|reboot|network|<link>`)
+	actions := regexp.MustCompile(`restart|pause|resume|wait|reboot|network works|network|<link>`)
 	for name, tc := range map[string]struct{ text, want string }{
 		"pods":                       {withPods(stuck.Node{}), "restart pause wait network <link>"},
 		"pods and an agent":          {withPods(stuck.Node{AgentRuns: true}), "restart pause wait network <link>"},
-		"only an agent":              {withoutPods(stuck.Node{AgentRuns: true}), "restart pause resume network <link>"},
-		"a volume and an agent":      {withVolume(stuck.Node{AgentRuns: true}), "restart pause resume network <link>"},
-		"help":                       {verdict.LookupHelp(string(verdict.AgentWithoutNode)).Advice, "restart pause resume network <link>"},
-		"help for a hold":            {verdict.LookupHelp(string(v1alpha1.TooManyStale)).Advice, "pause pause resume network <link> wait"},
-		"no Nodes":                   {liveness.NoNodesRemedy, "pause restart resume network <link>"},
+		"only an agent":              {withoutPods(stuck.Node{AgentRuns: true}), "restart pause resume network works network <link>"},
+		"a volume and an agent":      {withVolume(stuck.Node{AgentRuns: true}), "restart pause resume network works network <link>"},
+		"help":                       {verdict.LookupHelp(string(verdict.AgentWithoutNode)).Advice, "restart pause resume network works network <link>"},
+		"help for a hold":            {verdict.LookupHelp(string(v1alpha1.TooManyStale)).Advice, "pause pause resume network works network <link> wait"},
+		"no Nodes":                   {liveness.NoNodesRemedy, "pause restart resume network works <link>"},
 		"renamed host with pods":     {withPods(renamed), "wait"},
 		"renamed host":               {withoutPods(renamed), ""},
 		"renamed host with a volume": {withVolume(renamed), ""},

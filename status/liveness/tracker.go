@@ -32,7 +32,7 @@ const (
 
 // NoNodesRemedy ends the errors about a cluster without Nodes.
 const NoNodesRemedy = "if the machines are still running, first pause any unstale agents, " +
-	"then restart the kubelets, so that the Nodes register again, and resume when all are back; afterward, check their pod network: " + verdict.ReturnedNodeURL
+	"then restart the kubelets, so that the Nodes register again, and " + verdict.WhenToResume + "; to test that, see " + verdict.ReturnedNodeURL
 
 var (
 	errNotSynced = errors.New("the watch is not established")

@@ -134,7 +134,7 @@ func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) (r
 	if cause := run.applyHold(stale); cause != "" {
 		// The pause comes first, because the repair can take longer than the hold.
 		run.report.AddMessage(status.TooManyStale, cause+", so removals are held, usually for an hour; "+
-			"if Nodes were deleted by mistake, first pause the agents (paused: true), then restore the Nodes, resume when all are back, and check their pod network; "+
+			"if Nodes were deleted by mistake, first pause the agents (paused: true), then restore the Nodes, and "+verdict.WhenToResume+"; "+
 			`if they are gone for good, you can skip the wait with the sweep that "unstale status" prints`)
 		for _, it := range stale {
 			if run.now().Before(it.candidate.holdEnd) {

@@ -138,7 +138,7 @@ func TestMaxStaleHoldIsReported(t *testing.T) {
 		if len(f.logsMatching(`^WARN.*TooManyStale.*5 of 6`)) == 0 {
 			f.Error("no warning was logged")
 		}
-		if message := f.report.Status.Target("widgets").Message; !strings.Contains(message, "first pause the agents") || !strings.Contains(message, "pod network") {
+		if message := f.report.Status.Target("widgets").Message; !strings.Contains(message, "first pause the agents") || !strings.Contains(message, "pod network works") {
 			f.Errorf("the message does not say what to do after a mistake: %s", message)
 		}
 	})

@@ -54,7 +54,7 @@ groups:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletoomanystaleentries
       summary: "Removals from target {{ $labels.target }} are held because maxStale is exceeded."
       description: >-
-        Removal is usually delayed by one hour. If Nodes were deleted by mistake or etcd was restored from an old backup, set paused to true now. Then restore the Nodes, resume when all are back, and check their pod network.
+        Removal is usually delayed by one hour. If Nodes were deleted by mistake or etcd was restored from an old backup, set paused to true now. Then restore the Nodes, and resume when all are back and their pod network works.
 
   - alert: UnstaleHighRemovalRate
     expr: |
