@@ -20,6 +20,8 @@ type replyBuffer [8192]byte
 
 // readPeerIPs returns the first maxPeerIPs addresses at the far end of a veth or netkit link. It is not an error if that end is
 // gone, is in the caller's own namespace or may not be read, or if the kernel is older than 4.20.
+//
+// vishvananda/netlink 1.3.1 can list another namespace's addresses only by entering it, which takes CAP_SYS_ADMIN.
 func readPeerIPs(link *netlink.LinkAttrs, buffer *replyBuffer) ([]netip.Addr, error) {
 	// Each link gets its own socket, because only closing it abandons a reply, which a pod can make arbitrarily long. The socket
 	// never blocks, so it needs no timeout: the kernel queues each part of a reply during the previous system call.

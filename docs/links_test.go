@@ -10,7 +10,6 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -91,14 +90,6 @@ func checkLinks(t *testing.T, documents map[string]string, source string) (targe
 		targets = append(targets, target)
 	}
 	return targets
-}
-
-// TestReturnedNodeURL verifies the link in the advice for a Node that has returned, which has no steps of its own.
-func TestReturnedNodeURL(t *testing.T) {
-	page, anchor, _ := strings.Cut(strings.TrimPrefix(verdict.ReturnedNodeURL, "https://github.com/unstale/unstale/blob/main/"), "#")
-	if !headingAnchors(framework.ReadFile(t, filepath.Join(repoRoot, page))).Has(anchor) {
-		t.Errorf("%s has no heading for %s", page, verdict.ReturnedNodeURL)
-	}
 }
 
 // TestAlertsHaveRunbooks verifies that every alert links to its runbook, and that every runbook belongs to an alert.

@@ -138,8 +138,7 @@ func (d delegate) NotifyAlive(member *memberlist.Node) error {
 }
 
 // isValidName reports whether name is a DNS-1123 subdomain with at most maxNameDots dots. It must be fast, because
-// memberlist calls NotifyAlive even for duplicate messages. apimachinery's regexp took 7% of the CPU time of a cold
-// start.
+// memberlist calls NotifyAlive even for duplicate messages. apimachinery's regexp is too slow for that.
 func isValidName(name string) bool {
 	if len(name) > maxNameLength || strings.Count(name, ".") > maxNameDots {
 		return false

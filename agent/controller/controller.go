@@ -2,7 +2,8 @@
 // programs can embed it to remove the state of deleted nodes from their own resources.
 //
 // Targets are not watched, because their managedFields are large and change often. After a Node deletion, and at every
-// resync, the known resources are read at once, and a list then finds the new ones.
+// resync, the known resources are read at once, and a list then finds the new ones. That list waits for 100 times as long as the
+// previous one took, or until the next resync, so a new resource in a large target can be cleaned a few minutes later than the others.
 package controller
 
 import (

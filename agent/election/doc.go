@@ -11,6 +11,9 @@
 // The age requirement is waived if no agent is old enough. While fewer than five are, the top five of any age also watch
 // Nodes, so that no deletion is missed when the last old agent stops.
 //
+// After an even split, both halves stay eligible. An agent that is cut off gives up its members one at a time, so in a large cluster it
+// takes minutes to find that it is in a minority. If it writes the SweepReport meanwhile, it marks healthy agents as missing.
+//
 // # The life of an agent
 //
 // The waits in this package depend on each other, so they are explained together here. The figures are for the default
@@ -50,4 +53,6 @@
 // because a failed node stays in the roster for a while. If it has never met another agent, it does so at once. And the
 // first agent of an installation waits for startupSpread (30s) before it concludes that it is the only one, or for
 // unreachableAfter if other pods are starting.
+//
+// The election compares no clocks. A member is as old as its own start time says, or as long as the agent has known it, whichever is more.
 package election

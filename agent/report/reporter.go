@@ -5,6 +5,14 @@
 // Nodes adds to status.deletedNodes and status.nodeHistory. All writes are level-triggered: an agent compares the desired status
 // with the last one it read, and patches the difference. The results of kernel tables reach the owner through gossip, because
 // 5,000 nodes would otherwise write constantly.
+//
+// The health has these limits, besides those in docs/concepts/health.md:
+//
+//   - A missing agent is noticed only if its pod has an IP. At most ten Nodes are checked in a minute, so many unready pods take longer.
+//   - While agents run different versions or configurations, each is checked only against the jobs in its own configuration.
+//   - If only one node has an enforced kernel table, the state is Partial while that node's agent restarts. In a cluster with both Linux
+//     and Windows agents, a missing table can go unnoticed.
+//   - Only a target with a namespace, exactly one name and no label selector needs that resource to exist in order to count as installed.
 package report
 
 import (

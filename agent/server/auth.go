@@ -36,6 +36,7 @@ var (
 )
 
 // Authorizer authorizes bearer tokens with TokenReviews and SubjectAccessReviews. It is safe for concurrent use.
+// The delegating authorizer of k8s.io/apiserver would link the full clientset into every agent.
 type Authorizer struct {
 	client  *kube.Client
 	log     *zap.Logger

@@ -3,7 +3,7 @@ package verdict
 // storageHelp lists the reasons that package storage reports.
 var storageHelp = HelpSection{
 	Title:       "Storage",
-	Description: "A scan and `unstale why` report storage objects for the following reasons. No target may delete a storage object. For the manual steps and their risks, see [Storage depends on a deleted node](../troubleshooting/dead-nodes.md#storage).",
+	Description: "A scan and `unstale why` report storage objects for the following reasons. No target may delete a storage object. For the manual steps and their risks, see [Storage](../troubleshooting/dead-nodes.md#storage).",
 	Items: []Help{
 		{
 			Name: "AttachedToDeletedNode", Verdict: "Keep",

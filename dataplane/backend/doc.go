@@ -8,6 +8,9 @@
 //   - The backend does not serve, its Services have another, and it has stopped answering a TCP connection. This needs no pod,
 //     so it also works while the backend's node is down.
 //
+// The first misses a backend that left while conntrack was unreadable for five minutes. For the second, a backend is an IP and a port. A
+// client that has hung for long retransmits only every two minutes, so its reset can take that long.
+//
 // Of the TCP connections, only established ones are removed, which resets the client when it next sends. A connection that
 // is still being opened, or is already closing, keeps its entry. UDP has no such states, so all of its flows count.
 // [Table.ReadDNAT] applies this rule, because only the table sees a connection's state.

@@ -12,5 +12,9 @@
 //
 // The IPs of the node's pods are saved in a [journal.Dir], so that their release is noticed after an agent restart.
 //
-// See docs/reference/guarantees.md for the guarantees.
+// A plan differs from an agent's removals in a few ways. It can mark the entry of a starting pod, and count an entry with two released IPs
+// twice. It keeps two kinds of entries that an agent which already enforces can remove, because a new agent would be too late for them: a
+// connection from before the kernel recorded start times, and a peer's entry near the end of its window.
+//
+// docs/reference/guarantees.md lists the exceptions.
 package scrub

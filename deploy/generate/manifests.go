@@ -13,7 +13,7 @@ import (
 // helmLabels matches the labels that mark an object as managed by Helm.
 var helmLabels = regexp.MustCompile(`(?m)^ +(app\.kubernetes\.io/managed-by|helm\.sh/chart): .*\n`)
 
-// renderManifests renders the chart with the presets of the README's example, so that the result is short enough to review.
+// renderManifests renders the chart with two presets, so that the result is short enough to review.
 func renderManifests(helm string) (map[string][]byte, error) {
 	const command = "template unstale " + chartDir + " --namespace unstale --kube-version 1.30.0 --no-hooks"
 	const presets = "config.presets={kured,nri-plugins}"

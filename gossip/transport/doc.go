@@ -9,5 +9,6 @@
 //     compromised node could make it allocate 4 GB.
 //
 // memberlist spreads news in UDP packets, and only slowly without them. While no packets arrive over UDP, the transport
-// therefore also sends each packet on a TCP stream of its own. Such packets pass the same three stages.
+// therefore also sends each packet on a TCP stream of its own. Such packets pass the same three stages. An agent that gets UDP from
+// some peers does not use TCP for the others, so news can take minutes to reach those.
 package transport

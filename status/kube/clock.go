@@ -13,7 +13,16 @@ import (
 const datePrecision = time.Second
 
 // Time is one moment by two clocks: the local one, and the API server's, as the Date header of its responses shows it. Either
-// can be wrong, because a proxy can write that header. To time a wait, use only Local: the other clock can jump.
+// can be wrong, because a proxy can write that header, so each use takes the clock whose error is harmless:
+//
+//   - Grace periods, holds and other waits use only Local, because the other clock can jump. So do the ages of pods and deletions in
+//     kernel scrubbing and in a scan.
+//   - A deleted Node, or a drop in their number, is dated by Later. Agents pass that time on unchanged, unless it is over ten minutes ahead.
+//   - The age of a reported deletion, and the expiry of a Lease, are measured by Earlier.
+//   - A heartbeat or a shutdown request is recent if either clock says so; see Nearest.
+//   - Heartbeats, results and undo records are dated by Server, unless the time in the SweepReport's managedFields shows that the local
+//     clock is right.
+//   - Node recovery uses Server, and does nothing without a Date header.
 type Time struct {
 	Local time.Time
 	// Offset is how far the API server's clock is ahead. It is zero if the clocks agree to a second, or if that is unknown.

@@ -32,7 +32,8 @@ func EachProtobuf[T any, PT message[T]](
 	return streamProtobuf[T, PT](ctx, c, collection, opts, runtime.ContentTypeProtobuf+","+runtime.ContentTypeJSON, fn, jsonPages(fn))
 }
 
-// streamProtobuf passes the items of protobuf pages to fn, and any other page to fallback.
+// streamProtobuf passes the items of protobuf pages to fn, and any other page to fallback. apimachinery's serializer would hold a whole
+// page in memory, so this only splits the page, and the generated code decodes each item.
 func streamProtobuf[T any, PT message[T]](
 	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, fn func(*T) error, fallback pageDecoder,
 ) (resourceVersion string, err error) {

@@ -15,6 +15,8 @@
 //   - A GET of the Node returned NotFound, and started at most 6s before the write's deadline.
 //   - Its undo record has been written, an object's content has been saved, and the preconditions of the write hold.
 //
+// A hold whose deletions no agent has recorded covers only the items in the owner's memory, so further ones can wait for another hour.
+//
 // There are three ways in, which all read and classify items with read.go and decide.go:
 //
 //   - An agent calls [Reconciler.Reconcile], which waits (grace_period.go and hold.go) and then removes (batch.go).

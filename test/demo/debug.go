@@ -90,7 +90,7 @@ func (d *demo) saveScreenshot(ctx context.Context, file string) error {
 		return err
 	}
 
-	// 1,120 pixels is the narrowest window in which the page has tables, so its text is as large as possible in the README.
+	// 1,120 pixels is the narrowest window in which the page has tables, so its text is as large as possible in the quickstart.
 	// The height ends the picture below the findings.
 	cmd := exec.CommandContext(ctx, "chromium", "--headless", "--no-sandbox", "--hide-scrollbars", "--disable-gpu",
 		"--user-data-dir="+filepath.Join(d.dir, "chromium"), "--force-device-scale-factor=2", "--window-size=1120,1906",

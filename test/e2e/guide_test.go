@@ -119,10 +119,10 @@ func TestInstallationGuide(t *testing.T) {
 	}
 
 	// In the first attempt, the image cannot be pulled.
-	install := r.blocks(installationGuide, "Install")
-	expect(os.WriteFile(filepath.Join(r.dir, "values.yaml"), []byte(install[1].Text+install[4].Text), 0o600))
-	r.run(install[2].Text + install[3].Text)
-	helmInstall, troubleshoot := install[5].Text, r.blocks(troubleshootingGuide, "The installation or upgrade fails")
+	install, login := r.blocks(installationGuide, "Install"), r.blocks(troubleshootingGuide, "Registry logins")
+	expect(os.WriteFile(filepath.Join(r.dir, "values.yaml"), []byte(install[1].Text+login[1].Text), 0o600))
+	r.run(install[2].Text + login[0].Text)
+	helmInstall, troubleshoot := install[3].Text, r.blocks(troubleshootingGuide, "The installation or upgrade fails")
 	r.editValues("REGISTRY", "localhost:1") // nothing listens there
 	if _, err := r.try(strings.TrimSpace(helmInstall) + " --timeout 1s"); err == nil {
 		t.Fatal("Helm did not wait for the Job")
@@ -185,7 +185,7 @@ func TestInstallationGuide(t *testing.T) {
 
 	// The emergency stop must not need a new pod.
 	c.kubectl(t, "cordon", "node-1", "node-2")
-	_, err := r.try(r.blocks(installationGuide, "Stop")[0].Text)
+	_, err := r.try(r.blocks(operationsGuide, "Stop removals")[0].Text)
 	c.kubectl(t, "uncordon", "node-1", "node-2")
 	expect(err)
 	r.editValues("config:\n", "config:\n  paused: true\n")

@@ -233,7 +233,7 @@ func TestUndoOfAtomicList(t *testing.T) {
 	w.mustApply("old", "status: {list: [LIVE, gone-a, gone-b]}")
 	file := w.sweepToFile("--batch-size=1")
 	if err := w.tryApply("old", "status: {list: [x]}"); !apierrors.IsConflict(err) {
-		t.Errorf("got %v, want the conflict that the guide describes", err)
+		t.Errorf("got %v, want the conflict that the documentation describes", err)
 	}
 	w.run("undo", file, "--yes").expect(t, exitOK, "2 restored")
 	w.mustApply("old", "status: {other: x}")

@@ -8,4 +8,7 @@
 //     that echo, which identifies the failed entry of an ipset batch.
 //   - The attribute parsers allocate a slice or start a goroutine for each nesting level, and a dump can have millions of
 //     entries. [ForEachAttr] parses in place.
+//
+// The library's own ipset functions are unsafe here. Version 1.3.1 returns a nomatch member as an ordinary one, so a scrubber built on
+// them could delete the exception of a NetworkPolicy.
 package nfnetlink

@@ -33,7 +33,7 @@ func TestPauseOfPublishedChart(t *testing.T) {
 	certificate := filepath.Join(dir, "registry.crt")
 	writeFile(t, certificate, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})))
 
-	_, stop, _ := strings.Cut(framework.ReadFile(t, filepath.Join(repoRoot(t), "docs/getting-started/installation.md")), "\n## Stop\n")
+	_, stop, _ := strings.Cut(framework.ReadFile(t, filepath.Join(repoRoot(t), "docs/tasks/operate.md")), "\n## Stop removals\n")
 	published := regexp.MustCompile(`oci://ghcr.io/[^/]+/charts/unstale`).FindString(stop)
 	try := func(script string) (string, error) {
 		script = strings.ReplaceAll(script, "ghcr.io", server.Listener.Addr().String())

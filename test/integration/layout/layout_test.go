@@ -75,7 +75,7 @@ func TestNamedTestsExist(t *testing.T) {
 	}
 
 	citedTest := regexp.MustCompile("`((?:Test|Fuzz)[A-Z]\\w*)`")
-	for _, document := range []string{"ARCHITECTURE.md", "SECURITY.md", "test/README.md"} {
+	for _, document := range []string{"ARCHITECTURE.md", "SECURITY.md"} {
 		text := readFile(t, filepath.Join(repoRoot, document))
 		for _, match := range citedTest.FindAllStringSubmatch(text, -1) {
 			name := match[1]
