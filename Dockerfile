@@ -17,7 +17,7 @@
 #
 # The build arguments VERSION, COMMIT and DATE set the Linux image's labels and the output of "unstale version".
 
-ARG BUILDER_IMAGE=golang:1.26
+ARG BUILDER_IMAGE=golang:1.27
 # The agent verifies the API server with the service account's CA bundle. Use a base image with public CA certificates
 # if a kubeconfig relies on the system roots.
 ARG BASE_IMAGE=scratch

@@ -128,7 +128,7 @@ test: ## Run the tests that need only Linux, Go, git and make (ARGS is passed to
 test-all: test test-race test-kernel test-chart test-alerts test-browser ## Run "make test" and the next five targets (requires root; installs packages)
 
 # The timers of a synctest bubble share one context of the race detector, which crashes if two threads fire them at once
-# (Go 1.26, https://go.dev/issue/78156). -cpu 1 rules that out. The detector still reports unsynchronized accesses,
+# (https://go.dev/issue/78156). -cpu 1 rules that out. The detector still reports unsynchronized accesses,
 # because it compares their order, and does not need them to overlap.
 test-race: controlplane ## Test the concurrent packages with the race detector
 	@test/tools/preflight.sh cc

@@ -13,5 +13,5 @@ jobs:
       with: {go-version: stable, cache: false} # the latest govulncheck can need a newer Go than unstale does
     - run: go install golang.org/x/vuln/cmd/govulncheck@latest
     - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-      with: {go-version: "1.26", check-latest: true} # check the standard library of a release
+      with: {go-version: "1.27", check-latest: true} # check the standard library of a release
     - run: for os in linux windows; do GOOS=$os govulncheck ./cmd/unstale; done

@@ -17,7 +17,7 @@ jobs:
     - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       with: {fetch-depth: 0, persist-credentials: false}
     - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-      with: {go-version: "1.26", check-latest: true, cache: false} # another job could have poisoned a cache
+      with: {go-version: "1.27", check-latest: true, cache: false} # another job could have poisoned a cache
     - uses: sigstore/cosign-installer@6f9f17788090df1f26f669e9d70d6ae9567deba6 # v4.1.2
     - uses: docker/login-action@4907a6ddec9925e35a0a9e82d7399ccc52663121 # v4.1.0
       with: {registry: ghcr.io, username: "${{ github.actor }}", password: "${{ github.token }}"}

@@ -37,7 +37,7 @@ jobs:
     # setup-go's own cache has one key for all jobs, so it would hold only what the fastest job has compiled.
     - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
       id: go
-      with: {go-version: "1.26", check-latest: true, cache: false}
+      with: {go-version: "1.27", check-latest: true, cache: false}
     - name: Put Go's caches, the test control plane and the tools in one directory
       run: |
         mkdir -p ~/cache

@@ -1,7 +1,7 @@
 // Pins actionlint. It has its own module because golangci-lint must be built with the dependency versions it was released with.
 module github.com/unstale/unstale/test/tools/actionlint
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/rhysd/actionlint/cmd/actionlint
 

@@ -1,18 +1,14 @@
 // Pins the Kubernetes version of the tests. Change it with set-version.sh.
 module github.com/unstale/unstale/test/tools/controlplane
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/server/v3
 	k8s.io/kubernetes/cmd/kube-apiserver
 )
 
-require (
-	go.etcd.io/etcd/server/v3 v3.7.5 // indirect
-	golang.org/x/sys v0.50.0
-	k8s.io/kubernetes v1.37.3 // indirect; the one place that says which Kubernetes this is; set-version.sh derives the rest
-)
+require golang.org/x/sys v0.51.0
 
 require (
 	cel.dev/expr v0.25.2 // indirect
@@ -94,6 +90,7 @@ require (
 	go.etcd.io/etcd/client/pkg/v3 v3.7.5 // indirect
 	go.etcd.io/etcd/client/v3 v3.7.5 // indirect
 	go.etcd.io/etcd/pkg/v3 v3.7.5 // indirect
+	go.etcd.io/etcd/server/v3 v3.7.5 // indirect
 	go.etcd.io/raft/v3 v3.7.0 // indirect
 	go.opentelemetry.io/auto/sdk v1.2.1 // indirect
 	go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc v0.68.0 // indirect
@@ -150,6 +147,7 @@ require (
 	k8s.io/kube-scheduler v0.0.0 // indirect
 	k8s.io/kubectl v0.0.0 // indirect
 	k8s.io/kubelet v0.37.3 // indirect
+	k8s.io/kubernetes v1.37.3 // indirect; the one place that says which Kubernetes this is; set-version.sh derives the rest
 	k8s.io/metrics v0.37.3 // indirect
 	k8s.io/mount-utils v0.0.0 // indirect
 	k8s.io/pod-security-admission v0.0.0 // indirect

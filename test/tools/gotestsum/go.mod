@@ -1,7 +1,7 @@
 // Pins gotestsum, which prints the progress and the summary of "make test".
 module github.com/unstale/unstale/test/tools/gotestsum
 
-go 1.26.0
+go 1.27.0
 
 tool gotest.tools/gotestsum
 

@@ -2,7 +2,7 @@
 // CLI, because the chart's validation Job depends on that.
 module github.com/unstale/unstale/test/tools/helm
 
-go 1.26.0
+go 1.27.0
 
 tool helm.sh/helm/v3/cmd/helm
 

@@ -1,7 +1,7 @@
 // Pins Krew and its manifest validator. Their dependency versions conflict with those of the release tools.
 module github.com/unstale/unstale/test/tools/krew
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	sigs.k8s.io/krew/cmd/krew

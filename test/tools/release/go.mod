@@ -1,7 +1,7 @@
 // Pins the tools of "make release", to keep their dependencies out of the main go.mod.
 module github.com/unstale/unstale/test/tools/release
 
-go 1.26.4
+go 1.27.0
 
 tool (
 	github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod
