@@ -105,8 +105,7 @@ func runPreset(t *testing.T, preset, pinPath string, spec ebpf.MapSpec, test fun
 }
 
 func (n *presetNode) wait(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }
 
 func (n *presetNode) runPod(name string, ip netip.Addr) {

@@ -313,8 +313,7 @@ func TestPodUpdateFilter(t *testing.T) {
 			current := &watchedPod{pod: convertPod(pod, nil)}
 			r.handler.onUpdate(previous, current)
 			previous = current
-			time.Sleep(time.Second)
-			synctest.Wait()
+			synctest.Sleep(time.Second)
 			if saved := os.Remove(filepath.Join(dir, "journal")) == nil; saved != step.wantSaved {
 				t.Errorf("%s: saved the journal: %v, want %v", step.name, saved, step.wantSaved)
 			}

@@ -358,13 +358,11 @@ func runReplay(t *testing.T, recording []node.Event, useRuntime bool) replayResu
 
 		// Apply each event at its recorded time. Waiting for the scrubber to go idle makes the transcript deterministic.
 		for _, event := range recording {
-			time.Sleep(time.Until(r.start.Add(event.At)))
-			synctest.Wait()
+			synctest.Sleep(time.Until(r.start.Add(event.At)))
 			r.applyEvent(event)
 			synctest.Wait()
 		}
-		time.Sleep(settleTime)
-		synctest.Wait()
+		synctest.Sleep(settleTime)
 
 		stop()
 		wg.Wait()

@@ -113,8 +113,7 @@ func (f *fixture) lock() (unlock func()) {
 func (f *fixture) wait(d time.Duration) {
 	f.mu.Unlock()
 	defer f.mu.Lock()
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }
 
 func (f *fixture) ReadDNAT(_ context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry, uint8, uint16)) error {

@@ -433,8 +433,7 @@ func (f *fixture) wait(d time.Duration) {
 		// table hook, before the sweeps that start during the wait. Otherwise the race detector would report them.
 		f.Releases()
 	}
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }
 
 // setAPIPods stores pods in the API server without notifying the Scrubber, as if its pod watch were lagging.

@@ -56,7 +56,7 @@ func newEndpoint(id, ips string, acls ...string) hns.Endpoint {
 		{Type: hns.PolicyTypeACL, Settings: `{"Action":"Allow","Direction":"Out","Priority":65500}`},
 		newACL("azure-acl-baseallowinswitch"),
 	}}
-	for _, ip := range strings.Fields(ips) {
+	for ip := range strings.FieldsSeq(ips) {
 		e.IPs = append(e.IPs, testutil.IP(ip))
 	}
 	for _, acl := range acls {

@@ -52,10 +52,10 @@ func TestPodsOfEarlierNodes(t *testing.T) {
 				cidrs, pods, _ := strings.Cut(text, ": ")
 				n := &node{Node: Node{Name: text}, created: created, addresses: []netip.Addr{netip.MustParseAddr("172.16.0.1")}}
 				c.nodes[text] = n
-				for _, cidr := range strings.Fields(strings.ReplaceAll(cidrs, ",", " ")) {
+				for cidr := range strings.FieldsSeq(strings.ReplaceAll(cidrs, ",", " ")) {
 					n.podCIDRs = append(n.podCIDRs, netip.MustParsePrefix(cidr))
 				}
-				for _, options := range strings.Fields(pods) {
+				for options := range strings.FieldsSeq(pods) {
 					ip, _, _ := strings.Cut(options, ",")
 					p := &pod{node: text, ip: netip.MustParseAddr(ip), hostIP: n.addresses[0], started: created}
 					_, p.namespace, _ = strings.Cut(options, "ns=")

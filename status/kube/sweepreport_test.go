@@ -77,8 +77,8 @@ func fillValue(v reflect.Value) {
 	case v.Type() == reflect.TypeFor[metav1.MicroTime]():
 		v.Set(reflect.ValueOf(metav1.UnixMicro(1e9, 123456000)))
 	case kind == reflect.Struct:
-		for i := range v.NumField() {
-			fillValue(v.Field(i))
+		for _, field := range v.Fields() {
+			fillValue(field)
 		}
 	case kind == reflect.Pointer:
 		v.Set(reflect.New(v.Type().Elem()))

@@ -181,11 +181,11 @@ func shortNames(name string) []string {
 	}
 	var names []string
 	for {
-		lastDot := strings.LastIndexByte(name, '.')
-		if lastDot <= 0 {
+		shorter, _, found := strings.CutLast(name, ".")
+		if !found || shorter == "" {
 			return names
 		}
-		name = name[:lastDot]
+		name = shorter
 		names = append(names, name)
 	}
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"fmt"
 	"os"
 	"strconv"
@@ -17,7 +16,8 @@ func readCPUTime(pid int) time.Duration {
 		return 0
 	}
 	// Skip the command name, which may contain spaces. utime and stime are fields 14 and 15 in proc(5).
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	_, afterName, _ := strings.CutLast(string(stat), ")")
+	fields := strings.Fields(afterName)
 	user, _ := strconv.Atoi(fields[11])
 	system, _ := strconv.Atoi(fields[12])
 	return time.Duration(user+system) * clockTick

@@ -8,7 +8,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/utils/ptr"
 )
 
 // endpointsPerSlice is the default of kube-controller-manager's --max-endpoints-per-slice.
@@ -27,7 +26,7 @@ func (f *Fleet) writeLastSlice(ctx context.Context, agents []*instance) error {
 		slice.Endpoints = append(slice.Endpoints, discoveryv1.Endpoint{
 			Addresses:  []string{inst.ip},
 			NodeName:   &inst.node,
-			Conditions: discoveryv1.EndpointConditions{Ready: ptr.To(true), Serving: ptr.To(true)},
+			Conditions: discoveryv1.EndpointConditions{Ready: new(true), Serving: new(true)},
 		})
 	}
 	content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(slice)

@@ -137,7 +137,7 @@ func (k *Kubelet) Stop() error {
 	if err != nil {
 		return err
 	}
-	for _, pid := range strings.Fields(string(children)) {
+	for pid := range strings.FieldsSeq(string(children)) {
 		if out, err := exec.Command("kill", pid).CombinedOutput(); err != nil {
 			return fmt.Errorf("stop the kubelet: %w: %s", err, out)
 		}

@@ -243,7 +243,7 @@ func parseCommand(t *testing.T, command string) (verb string, targets []ref) {
 	if match == nil || resources[match[2]].Empty() {
 		t.Fatalf("cannot tell the targets of %s", command)
 	}
-	for _, name := range strings.Fields(match[3]) {
+	for name := range strings.FieldsSeq(match[3]) {
 		targets = append(targets, ref{resources[match[2]], match[4], name})
 	}
 	return match[1], targets

@@ -44,7 +44,7 @@ func TestDeploymentManifests(t *testing.T) {
 	spec := objectsOfKind[appsv1.Deployment](t, objects, "Deployment")[0].Spec
 	framework.Equal(t, spec.Replicas, ptr.To[int32](1))
 	framework.Equal(t, spec.Strategy, appsv1.DeploymentStrategy{RollingUpdate: &appsv1.RollingUpdateDeployment{
-		MaxSurge: ptr.To(intstr.FromInt32(0)), MaxUnavailable: ptr.To(intstr.FromInt32(1)),
+		MaxSurge: new(intstr.FromInt32(0)), MaxUnavailable: new(intstr.FromInt32(1)),
 	}})
 	pod := spec.Template.Spec
 	framework.Equal(t, pod.HostNetwork, false)

@@ -54,7 +54,7 @@ func renderObjects(t testing.TB, values string, args ...string) []*unstructured.
 func decodeObjects(t testing.TB, text string) []*unstructured.Unstructured {
 	t.Helper()
 	var objects []*unstructured.Unstructured
-	for _, part := range strings.Split(text, "\n---\n") {
+	for part := range strings.SplitSeq(text, "\n---\n") {
 		obj := &unstructured.Unstructured{}
 		if err := yaml.Unmarshal([]byte(part), &obj.Object); err != nil {
 			t.Fatalf("%v in\n%s", err, part)
