@@ -19,7 +19,7 @@ require (
 	github.com/spf13/pflag v1.1.0
 	github.com/vishvananda/netlink v1.3.1 // the netlink socket for ipsets and conntrack, and the host's links, addresses and routes
 	go.uber.org/zap v1.28.0 // logging
-	go.yaml.in/yaml/v4 v4.0.0 // rejects aliases and extra documents in the configuration, and quotes untrusted output
+	go.yaml.in/yaml/v3 v3.0.6 // checks the configuration, and quotes untrusted output; v4 rejects files that v3 accepts
 	golang.org/x/net v0.65.0 // tests: parses HTML
 	golang.org/x/sync v0.25.0
 	golang.org/x/sys v0.51.0
@@ -77,7 +77,6 @@ require (
 	github.com/x448/float16 v0.8.4 // indirect
 	go.uber.org/multierr v1.11.0 // indirect
 	go.yaml.in/yaml/v2 v2.4.5 // indirect
-	go.yaml.in/yaml/v3 v3.0.6 // indirect
 	golang.org/x/oauth2 v0.38.0 // indirect
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20261221170044-6871568f69e5 // indirect
 	gopkg.in/inf.v0 v0.9.1 // indirect

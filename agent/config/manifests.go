@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"io"
 
-	yamlv4 "go.yaml.in/yaml/v4"
+	yamlv3 "go.yaml.in/yaml/v3"
 )
 
 // ConfigMapKey is the key of the configuration in the chart's ConfigMap.
@@ -22,7 +22,7 @@ type Source struct {
 type manifest struct {
 	Kind     string
 	Metadata struct{ Name string }
-	Data     yamlv4.Node
+	Data     yamlv3.Node
 	Items    []manifest // of a List
 }
 
@@ -30,10 +30,10 @@ type manifest struct {
 // takes any other text for one configuration, whose errors it leaves to Parse.
 func FindSources(text []byte) ([]Source, error) {
 	var manifests []manifest
-	for decoder := yamlv4.NewDecoder(bytes.NewReader(text)); ; {
+	for decoder := yamlv3.NewDecoder(bytes.NewReader(text)); ; {
 		var m manifest
 		err := decoder.Decode(&m)
-		_, isOtherShape := errors.AsType[*yamlv4.LoadErrors](err)
+		_, isOtherShape := errors.AsType[*yamlv3.TypeError](err)
 		switch {
 		case m.Kind == Kind, err != nil && !isOtherShape && len(manifests) == 0:
 			return []Source{{Text: text}}, nil

@@ -8,7 +8,7 @@ import (
 	"regexp"
 	"strings"
 
-	yamlv4 "go.yaml.in/yaml/v4"
+	yamlv3 "go.yaml.in/yaml/v3"
 	"sigs.k8s.io/yaml"
 )
 
@@ -21,8 +21,8 @@ var yaml11Bool = regexp.MustCompile(`^(?i:y|yes|n|no|on|off)$`)
 // It checks the syntax tree first, because YAMLToJSONStrict ignores everything after the first document, and expands
 // aliases without limiting the size of the result.
 func yamlToJSON(data []byte) ([]byte, error) {
-	decoder := yamlv4.NewDecoder(bytes.NewReader(data))
-	var first, second yamlv4.Node
+	decoder := yamlv3.NewDecoder(bytes.NewReader(data))
+	var first, second yamlv3.Node
 	err := decoder.Decode(&first)
 	if err != nil && !errors.Is(err, io.EOF) { // an empty file is converted to null
 		return nil, explainSyntaxError(err)
@@ -75,11 +75,11 @@ func explainSyntaxError(err error) error {
 
 // checkYAMLNode returns an error if node or one of its descendants uses an anchor, a tag, a merge key, or a key that is
 // not a string. Rejecting anchors also rules out aliases.
-func checkYAMLNode(node *yamlv4.Node) error {
+func checkYAMLNode(node *yamlv3.Node) error {
 	switch {
 	case node.Anchor != "":
 		return fmt.Errorf("line %d: YAML anchors and aliases are not supported; quote a value that starts with &", node.Line)
-	case node.Style&yamlv4.TaggedStyle != 0:
+	case node.Style&yamlv3.TaggedStyle != 0:
 		return fmt.Errorf("line %d: YAML tags are not supported; quote a value that starts with an exclamation mark", node.Line)
 	case node.ShortTag() == "!!merge":
 		return fmt.Errorf("line %d: YAML merge keys are not supported", node.Line)
@@ -89,7 +89,7 @@ func checkYAMLNode(node *yamlv4.Node) error {
 			return err
 		}
 		// The conversion to JSON would silently turn a label key such as "on" into "true".
-		isKey := node.Kind == yamlv4.MappingNode && i%2 == 0 // keys and values alternate
+		isKey := node.Kind == yamlv3.MappingNode && i%2 == 0 // keys and values alternate
 		if isKey && !isYAMLString(child) {
 			return fmt.Errorf("line %d: keys must be strings; quote keys that look like numbers or booleans", child.Line)
 		}
@@ -99,7 +99,7 @@ func checkYAMLNode(node *yamlv4.Node) error {
 
 // isYAMLString reports whether a YAML node is a string in both YAML 1.1 and YAML 1.2. The node's tag follows YAML 1.2,
 // which reads an unquoted word such as "on" as a string. YAML 1.1 reads such a word as a boolean.
-func isYAMLString(node *yamlv4.Node) bool {
+func isYAMLString(node *yamlv3.Node) bool {
 	unquoted := node.Style == 0
 	isYAML11Bool := unquoted && yaml11Bool.MatchString(node.Value)
 	return node.ShortTag() == "!!str" && !isYAML11Bool

@@ -67,6 +67,10 @@ func TestParseAcceptsDocument(t *testing.T) {
 nodeRecovery: {taint: {nodeSelector: {"on": "yes"}}}
 ...
 `,
+		// YAML forbids these, but stored configurations may have them.
+		"comments without a space": header + `gracePeriod: "90s"# comment
+nodeRecovery: {taint: {nodeSelector: {"on": "yes"}}}# comment
+`,
 		"JSON with tabs": `{
 	"apiVersion": "unstale.dev/v1alpha1",
 	"kind": "AgentConfiguration",
