@@ -60,7 +60,7 @@ func (b *Backup) Save(
 	}
 	defer sleep.Wake(b.history.saved)
 
-	w := &backupWriter{Backup: b, results: results, compressor: gzip.NewWriter(nil)}
+	w := &backupWriter{Backup: b, results: results, compressor: newCompressor(nil)}
 	var readers errgroup.Group
 	readers.SetLimit(backupReaders)
 	for _, item := range missing {

@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strconv"
 	"strings"
@@ -274,9 +275,16 @@ func (h *History) flush(ctx context.Context) error {
 	return nil
 }
 
+// newCompressor uses the lowest level that shrinks base64, which is common in large objects. The default level stores text without
+// repetitions as it is, so such an object would need a third more room.
+func newCompressor(w io.Writer) *gzip.Writer {
+	compressor, _ := gzip.NewWriterLevel(w, 7) // it fails only for an invalid level
+	return compressor
+}
+
 func compress(lines []byte) []byte {
 	var records bytes.Buffer
-	compressor := gzip.NewWriter(&records)
+	compressor := newCompressor(&records)
 	_, _ = compressor.Write(lines) // a Buffer never fails
 	_ = compressor.Close()
 	return records.Bytes()
