@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -51,7 +50,7 @@ func EachMetadata(
 type pageDecoder func(io.Reader) (*metav1.List, error)
 
 func jsonPages[T any](fn func(*T) error) pageDecoder {
-	return func(body io.Reader) (*metav1.List, error) { return decodePage(json.NewDecoder(body), fn) }
+	return func(body io.Reader) (*metav1.List, error) { return decodePage(&jsonStream{body: body}, fn) }
 }
 
 // streamList implements Each for the given Accept header. client-go's pager only follows the continue tokens: the items
@@ -104,35 +103,29 @@ func streamPage(
 }
 
 // decodePage passes each item to fn and returns the page without its items. It fails unless the input is a complete list.
-func decodePage[T any](decoder *json.Decoder, fn func(*T) error) (*metav1.List, error) {
+func decodePage[T any](stream *jsonStream, fn func(*T) error) (*metav1.List, error) {
 	page, hasItems := &metav1.List{}, false
-	if token, _ := decoder.Token(); token != json.Delim('{') {
-		return nil, errUnexpectedResponse
-	}
-	for decoder.More() {
-		field, err := decoder.Token()
+	err := stream.each('{', '}', func() error {
+		field, err := stream.name()
 		if err != nil {
-			return nil, err
+			return err
 		}
 		switch field {
 		case "kind":
-			err = decoder.Decode(&page.Kind)
+			return stream.decode(&page.Kind)
 		case "metadata":
-			err = decoder.Decode(&page.ListMeta)
+			return stream.decode(&page.ListMeta)
 		case "items":
-			hasItems, err = true, decodeItems(decoder, fn)
+			hasItems = true
+			return decodeItems(stream, fn)
 		default:
-			var ignored json.RawMessage
-			err = decoder.Decode(&ignored)
+			return stream.decode(new(json.RawMessage))
 		}
-		if err != nil {
-			return nil, err
-		}
+	})
+	if err != nil {
+		return nil, err
 	}
 
-	if _, err := decoder.Token(); err != nil { // the closing brace
-		return nil, fmt.Errorf("truncated response: %w", err)
-	}
 	// A CRD can choose any listKind, and an aggregated API server can omit empty items.
 	isList := strings.HasSuffix(page.Kind, "List") || (hasItems && page.Kind != "" && page.Kind != "Status")
 	if !isList {
@@ -141,31 +134,27 @@ func decodePage[T any](decoder *json.Decoder, fn func(*T) error) (*metav1.List, 
 	return page, nil
 }
 
-func decodeItems[T any](decoder *json.Decoder, fn func(*T) error) error {
-	token, err := decoder.Token()
-	if err != nil || token == nil { // null is an empty list
+func decodeItems[T any](stream *jsonStream, fn func(*T) error) error {
+	next, err := stream.peek()
+	if err != nil {
 		return err
 	}
-	if token != json.Delim('[') {
-		return errUnexpectedResponse
+	if next == 'n' { // null is an empty list
+		return stream.decode(new(json.RawMessage))
 	}
-	for decoder.More() {
+	return stream.each('[', ']', func() (err error) {
 		item := new(T)
 		if _, hasObjectMeta := any(item).(metav1.Object); hasObjectMeta {
-			var raw json.RawMessage
-			if err = decoder.Decode(&raw); err == nil {
+			var raw []byte
+			if raw, err = stream.value(); err == nil {
 				err = unmarshal(raw, item)
 			}
 		} else {
-			err = decoder.Decode(item)
+			err = stream.decode(item)
 		}
 		if err != nil {
 			return err
 		}
-		if err := fn(item); err != nil {
-			return err
-		}
-	}
-	_, err = decoder.Token() // the closing bracket
-	return err
+		return fn(item)
+	})
 }

@@ -46,6 +46,12 @@ func TestEachAcceptsLists(t *testing.T) {
 		{name: "listKind of a CRD", body: `{"kind":"WidgetCollection",` + testItems + `}`, want: []string{"a", "b"}},
 		{name: "no items", body: `{"kind":"NodeList"}`},
 		{name: "null items", body: `{"kind":"PartialObjectMetadataList","items":null}`},
+		{name: "white space", body: strings.NewReplacer(",", " ,\n", ":", " :\t", "]", "\r\n]").Replace(` {"kind":"NodeList",` + testItems + `}`), want: []string{"a", "b"}},
+		{
+			name: "item with the 10,000 levels that the API server allows",
+			body: `{"kind":"NodeList",` + strings.Replace(testItems, "[{", `[{"spec":`+strings.Repeat("[", 9999)+strings.Repeat("]", 9999)+",", 1) + `}`,
+			want: []string{"a", "b"},
+		},
 		// listNodeNames returns ErrStop for the name "stop".
 		{name: "callback stops at the second item", body: strings.Replace(testPage, `"b"`, `"stop"`, 1), want: []string{"a"}},
 	}
@@ -125,23 +131,24 @@ func TestEachStreamsItems(t *testing.T) {
 
 // FuzzDecodePage verifies that any page that decodePage accepts is valid JSON, and is rejected if it is cut short.
 func FuzzDecodePage(f *testing.F) {
-	for _, seed := range []string{testPage, `{"kind":"List","items":null}`, `{"kind":"List","items":[}}`, `{"kind":"List"]`} {
+	for _, seed := range []string{testPage, `{"kind":"List","items":null}`, `{"kind":"List","items":[}}`, `{"kind":"List"]`, `{"kind":"List",null:1}`} {
 		f.Add(seed)
 	}
 	ignore := func(*metav1.PartialObjectMetadata) error { return nil }
 	f.Fuzz(func(t *testing.T, data string) {
-		decoder := json.NewDecoder(strings.NewReader(data))
-		if _, err := decodePage(decoder, ignore); err != nil {
+		body := strings.NewReader(data)
+		stream := &jsonStream{body: body}
+		if _, err := decodePage(stream, ignore); err != nil {
 			return
 		}
-		data = data[:decoder.InputOffset()]
+		data = data[:len(data)-body.Len()-len(stream.unread)]
 		if !json.Valid([]byte(data)) {
 			t.Fatalf("accepted invalid JSON %q", data)
 		}
 
 		const maxPrefixes = 500 // checking every prefix takes quadratic time
 		for n := range min(len(data), maxPrefixes) {
-			truncated := json.NewDecoder(strings.NewReader(data[:n]))
+			truncated := &jsonStream{body: strings.NewReader(data[:n])}
 			if _, err := decodePage(truncated, ignore); err == nil {
 				t.Fatalf("accepted truncated page %q", data[:n])
 			}
