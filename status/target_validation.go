@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"k8s.io/apimachinery/pkg/api/validate/content"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/selection"
@@ -111,7 +112,7 @@ var kindPattern = regexp.MustCompile(`^[A-Z][A-Za-z0-9-]*$`)
 func (t *Target) validateObjects(fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		t.NodeName.validate(fldPath.Child("nodeName")),
-		ValidateSyntax(t.KeepIfAnnotated, validation.IsQualifiedName, fldPath.Child("keepIfAnnotated")),
+		ValidateSyntax(t.KeepIfAnnotated, content.IsLabelKey, fldPath.Child("keepIfAnnotated")),
 	)
 	if t.Resource.GroupResource() == kube.Nodes.GroupResource() {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("resource"), "only nodeRecovery may delete Nodes"))
@@ -146,7 +147,7 @@ func (t *Target) validateObjects(fldPath *field.Path) field.ErrorList {
 
 func (s *NodeNameSource) validate(fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
-		ValidateSyntax(s.Label, validation.IsQualifiedName, fldPath.Child("label")),
+		ValidateSyntax(s.Label, content.IsLabelKey, fldPath.Child("label")),
 		s.Field.Validate(fldPath.Child("field")),
 		document.ValidatePattern(s.Pattern, fldPath.Child("pattern")),
 	)

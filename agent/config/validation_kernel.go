@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"k8s.io/apimachinery/pkg/util/validation"
+	"k8s.io/apimachinery/pkg/api/validate/content"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/unstale/unstale/dataplane/scrub"
@@ -46,7 +46,7 @@ func validateKernel(kernel *Kernel, fldPath *field.Path) field.ErrorList {
 		}
 	}
 	for i, key := range kernel.PodIPAnnotations {
-		allErrs = append(allErrs, validateName(key, validation.IsQualifiedName, fldPath.Child("podIPAnnotations").Index(i))...)
+		allErrs = append(allErrs, validateName(key, content.IsLabelKey, fldPath.Child("podIPAnnotations").Index(i))...)
 	}
 	for i, set := range kernel.IPSets {
 		setPath := fldPath.Child("ipsets").Index(i)

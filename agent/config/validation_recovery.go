@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"k8s.io/apimachinery/pkg/api/validate/content"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/apimachinery/pkg/util/validation/field"
@@ -17,14 +18,14 @@ func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.Err
 	taint, taintPath := recovery.Taint, fldPath.Child("taint")
 	allErrs := slices.Concat(
 		validateEnum(recovery.Confirm, fldPath.Child("confirm"), ConfirmInfrastructure, ConfirmLabel),
-		validateName(recovery.Label, validation.IsQualifiedName, fldPath.Child("label")),
+		validateName(recovery.Label, content.IsLabelKey, fldPath.Child("label")),
 		validateRange(recovery.MaxUnhealthy, 1, 100, fldPath.Child("maxUnhealthy")),
 		validateConditionDuration(taint.After, taintPath.Child("after")),
 	)
 	for _, key := range slices.Sorted(maps.Keys(taint.NodeSelector)) {
 		keyPath := taintPath.Child("nodeSelector").Key(key)
-		allErrs = append(allErrs, validateName(key, validation.IsQualifiedName, keyPath)...)
-		allErrs = append(allErrs, status.ValidateSyntax(taint.NodeSelector[key], validation.IsValidLabelValue, keyPath)...)
+		allErrs = append(allErrs, validateName(key, content.IsLabelKey, keyPath)...)
+		allErrs = append(allErrs, status.ValidateSyntax(taint.NodeSelector[key], content.IsLabelValue, keyPath)...)
 	}
 
 	prune, prunePath := recovery.Prune, fldPath.Child("prune")

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"k8s.io/apimachinery/pkg/api/validate/content"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
@@ -64,7 +65,7 @@ var changingLabel = regexp.MustCompile(`(?i)version|revision|generation|hash|che
 func newOwnership(first *object) *ownership {
 	o := &ownership{owners: map[ownerID]*dependents{}, labels: map[string]sets.Set[string]{}, reasons: sets.New[verdict.Reason]()}
 	for key := range first.Metadata.Labels {
-		if !changingLabel.MatchString(key) && len(validation.IsQualifiedName(key)) == 0 {
+		if !changingLabel.MatchString(key) && len(content.IsLabelKey(key)) == 0 {
 			o.labels[key] = sets.New[string]()
 		}
 	}
@@ -75,7 +76,7 @@ func (o *ownership) add(obj *object, node string) {
 	o.hasRecords = o.hasRecords || obj.isFinished()
 	for key, values := range o.labels {
 		value := obj.Metadata.Labels[key]
-		isUsable := value != "" && indexWord(value, node) < 0 && len(validation.IsValidLabelValue(value)) == 0
+		isUsable := value != "" && indexWord(value, node) < 0 && len(content.IsLabelValue(value)) == 0
 		if values.Insert(value); !isUsable || len(values) > maxSelectorValues {
 			delete(o.labels, key)
 		}

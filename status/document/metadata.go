@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"k8s.io/apimachinery/pkg/api/validate/content"
 	"k8s.io/apimachinery/pkg/util/sets"
-	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
@@ -87,7 +87,7 @@ func (p *EntryPath) Validate(fldPath *field.Path) field.ErrorList {
 			allErrs = append(allErrs, field.Required(keysPath, "must list the labels or annotations whose value holds a node name"))
 		}
 		for i, key := range p.Keys {
-			for _, msg := range validation.IsQualifiedName(strings.ToLower(key)) { // the prefix of an annotation may use any case
+			for _, msg := range content.IsLabelKey(strings.ToLower(key)) { // the prefix of an annotation may use any case
 				allErrs = append(allErrs, field.Invalid(keysPath.Index(i), key, msg))
 			}
 		}

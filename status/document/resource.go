@@ -9,11 +9,11 @@ import (
 	"slices"
 	"strings"
 
+	"k8s.io/apimachinery/pkg/api/validate/content"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	utiljson "k8s.io/apimachinery/pkg/util/json"
 	"k8s.io/apimachinery/pkg/util/sets"
-	"k8s.io/apimachinery/pkg/util/validation"
 )
 
 // KeepAnnotation excludes an object and all of its entries from cleanup; see Keeps. Kubernetes still deletes the object
@@ -232,7 +232,7 @@ func (p *EntryPath) mayBeTruncated(key *string, entry json.RawMessage) bool {
 
 // TruncatedLabelLength is the length from which a label value may be a truncated name. It is below the limit of 63
 // because trailing dashes and dots are also trimmed.
-const TruncatedLabelLength = validation.LabelValueMaxLength - 5
+const TruncatedLabelLength = content.LabelValueMaxLength - 5
 
 // FirstGroup returns the first submatch, or "" if there is none. If pattern is nil, it returns text.
 func FirstGroup(pattern *regexp.Regexp, text string) string {
