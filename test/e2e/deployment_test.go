@@ -101,13 +101,13 @@ func TestDeployment(t *testing.T) {
 
 	r := &reader{T: t, cluster: c, dir: t.TempDir()}
 	r.run("kubectl annotate widgets.single.example.com a unstale.dev/keep=true")
-	blocks := r.blocks(undoGuide, "Undo the removals of agents")
-	undo := strings.TrimSpace(blocks[0].Text) + " --config configmap:" + namespace + "/" + release // this is the second release
+	undo := strings.TrimSpace(r.blocks(undoGuide, "Undo the removals of agents")[0].Text)
+	undo += " --config configmap:" + namespace + "/" + release // this is the second release
 	row := regexp.MustCompile(`\d{4}-\d\d-\d\dT\S+Z +widgets +NodeNotFound +1 +default/a +` + deleted.name() + `\b`)
 	if out := r.run(undo + " --node " + deleted.name()); !row.MatchString(out) {
 		t.Error("kubectl does not list the removal")
 	}
-	if out := r.run(blocks[1].Text); !strings.Contains(out, `"target":"widgets","node":"`+deleted.name()) {
+	if out := r.run(r.blocks(undoGuide, "The history")[0].Text); !strings.Contains(out, `"target":"widgets","node":"`+deleted.name()) {
 		t.Error("the records do not name the deleted node")
 	}
 	waitForEntries("the entry to be restored", "node-1", "node-2", "node-3")
