@@ -97,15 +97,11 @@ func runPreset(t *testing.T, preset, pinPath string, spec ebpf.MapSpec, test fun
 				n.scrubber.MarkSynced()
 				go n.scrubber.Run(t.Context())
 				t.Cleanup(synctest.Wait)
-				n.wait(time.Second)
+				synctest.Sleep(time.Second)
 				test(n)
 			})
 		})
 	}
-}
-
-func (n *presetNode) wait(d time.Duration) {
-	synctest.Sleep(d)
 }
 
 func (n *presetNode) runPod(name string, ip netip.Addr) {
@@ -180,13 +176,13 @@ func testAWSConnections(n *presetNode, ip func(int) netip.Addr) {
 	n.release(dead, reused, moved)
 	n.runPod("next", reused)
 	n.endpoints = map[netip.Addr][]podip.PodRef{moved: {{Name: "remote", UID: "remote"}}}
-	n.wait(11 * time.Second)
+	synctest.Sleep(11 * time.Second)
 	n.expectEntry("owned by the dead pod", owned, !n.enforce)
 	n.expectEntry("from the dead pod", fromDead, !n.enforce)
 	n.expectEntry("to the dead pod", toDead, !n.enforce)
 
 	connect(db, dead, db)
-	n.wait(time.Hour)
+	synctest.Sleep(time.Hour)
 	n.expectEntry("recreated by a live pod", toDead, true)
 	n.expectEntry("from an IP that was reused on this node", fromReused, true)
 	n.expectEntry("from an IP that was reused on another node", fromMoved, true)
@@ -195,9 +191,9 @@ func testAWSConnections(n *presetNode, ip func(int) netip.Addr) {
 	fromLate := connect(late, db, db)
 	n.slicesErr = errors.New("not synced")
 	n.release(late)
-	n.wait(30 * time.Second)
+	synctest.Sleep(30 * time.Second)
 	n.slicesErr = nil
-	n.wait(time.Hour)
+	synctest.Sleep(time.Hour)
 	n.expectEntry("confirmed too late", fromLate, true)
 	n.expectEntry("between live pods", live, true)
 }
