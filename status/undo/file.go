@@ -3,6 +3,8 @@ package undo
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"fmt"
 	"io"
 	"os"
@@ -107,10 +109,14 @@ func (w *Writer) Write(records ...status.UndoRecord) error {
 	return err
 }
 
+// encodeRecord appends a line. It adds no optional escapes, so that the entries keep their bytes.
 func encodeRecord(out *bytes.Buffer, record status.UndoRecord) error {
-	encoder := json.NewEncoder(out)
-	encoder.SetEscapeHTML(false)
-	return encoder.Encode(&record)
+	line, err := jsonv2.Marshal(&record, json.DefaultOptionsV1(), jsontext.EscapeForHTML(false), jsontext.EscapeForJS(false))
+	if err != nil {
+		return err
+	}
+	out.Write(line)
+	return out.WriteByte('\n')
 }
 
 func syncRegularFile(out io.Writer) error {

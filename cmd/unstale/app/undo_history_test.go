@@ -287,9 +287,11 @@ func TestLargestRecordIsSaved(t *testing.T) {
 		t.Fatal(err)
 	}
 	noise := make([]byte, 1<<20-2000)
+	random := rand.New(rand.NewPCG(1, 2))
 	for i := range noise {
-		noise[i] = ']' + rand.N[byte](256-']') // valid in a JSON string, although not UTF-8
+		noise[i] = ']' + byte(random.IntN(256-']')) // valid in a JSON string, although not UTF-8
 	}
+	copy(noise, "<&>\u2028\u2029") // an encoder must not escape these
 	record := status.UndoRecord{
 		TypeMeta: status.UndoRecordType, Time: time.Now(), Target: "nri", Node: "gone-a", Object: status.ObjectRef{Name: strings.Repeat("é", 600)},
 		Entries: []status.RemovedEntry{{Value: fmt.Appendf(nil, `"%s"`, noise)}},
