@@ -90,7 +90,7 @@ func TestUndoIgnoresOrderAndDuplicates(t *testing.T) {
 	// A file with every record three times, in random order, restores the original resource. Undo counts one item per
 	// node and path: two in items, two in names, one in only, and one in mixed.
 	lines := slices.Repeat(strings.Split(framework.ReadFile(t, file), "\n"), 3)
-	rand.Shuffle(len(lines), func(i, j int) { lines[i], lines[j] = lines[j], lines[i] })
+	rand.New(rand.NewPCG(1, 2)).Shuffle(len(lines), func(i, j int) { lines[i], lines[j] = lines[j], lines[i] })
 	shuffled := writeFile(t, strings.Join(lines, "\n"))
 	shuffledPlan := f.run("undo", shuffled, "--dry-run").expect(t, exitOK, "6 to restore")
 	originalPlan := f.run("undo", file, "--dry-run")

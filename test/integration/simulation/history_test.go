@@ -109,13 +109,14 @@ func TestRandomizedHistory(t *testing.T) {
 			applied[key] = append(applied[key], time.Now())
 		}
 		savesFail := seed%2 == 1
-		unanswered := sets.New[removal]() // the agents and widgets of the patches that got no clear answer
+		unanswered := sets.New[removal]()                // the agents and widgets of the patches that got no clear answer
+		faults := rand.New(rand.NewPCG(uint64(seed), 1)) // requests would disturb the sequence of rng
 		f.inject = func(req request) (injected fault) {
 			switch req.action {
 			case "patch widgets":
-				switch rand.N(6) {
+				switch faults.IntN(6) {
 				case 0, 1:
-					return fault{err: rejections[rand.N(len(rejections))]}
+					return fault{err: pick(faults, rejections)}
 				case 2:
 					injected.delay = time.Minute // times out, and is never applied
 				case 3, 4:
@@ -125,12 +126,12 @@ func TestRandomizedHistory(t *testing.T) {
 				}
 				unanswered.Insert(removal{agent: req.client, widget: req.name})
 			case "get widgets":
-				injected.loseResponse = rand.N(5) == 0
+				injected.loseResponse = faults.IntN(5) == 0
 			case "post removals":
-				if savesFail && rand.N(4) == 0 {
+				if savesFail && faults.IntN(4) == 0 {
 					return fault{err: apierrors.NewServiceUnavailable("injected")}
 				}
-				injected.loseResponse = savesFail && rand.N(3) == 0
+				injected.loseResponse = savesFail && faults.IntN(3) == 0
 			}
 			return injected
 		}

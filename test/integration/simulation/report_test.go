@@ -29,13 +29,14 @@ func TestRandomizedReport(t *testing.T) {
 		}
 		f.start(0, nodes[:5]...)
 
-		// Disrupt the agents while one request in 20 fails, and about as many lose their response. The hook uses the
-		// global generator, because requests arrive in a nondeterministic order and would disturb the sequence of rng.
+		// Disrupt the agents while one request in 20 fails, and about as many lose their response. The hook has its
+		// own generator, because requests arrive in a nondeterministic order and would disturb the sequence of rng.
+		faults := rand.New(rand.NewPCG(uint64(seed), 1))
 		f.inject = func(request) fault {
-			if rand.N(20) == 0 {
+			if faults.IntN(20) == 0 {
 				return fault{err: apierrors.NewServiceUnavailable("injected")}
 			}
-			return fault{loseResponse: rand.N(20) == 0}
+			return fault{loseResponse: faults.IntN(20) == 0}
 		}
 		for step := range 8 {
 			f.advance(randomDuration(rng, time.Minute))
