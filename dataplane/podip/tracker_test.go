@@ -357,6 +357,12 @@ func TestTrackerEdgeCases(t *testing.T) {
 			+5s update B name=a created=5s run 10.0.0.1 → released A 10.0.0.1 PodNotFound
 			+1s delete A
 			pods → B 10.0.0.1`,
+		// B and C show the IP in their status, but do not hold it. That does not prove that A's containers have stopped.
+		"a released IP in a newer pod's status ends no wait": `
+			update A run 10.0.0.1
+			delete A → released A 10.0.0.1 PodNotFound not before 1m0s
+			update B created=5s succeeded 10.0.0.1
+			update C created=5s run sandboxlost 10.0.0.1 → released C 10.0.0.1 SandboxLost`,
 		// B has A's name and is newer, so the Tracker ignores all events for A.
 		"name reused, late update of unknown pod": `
 			update B name=a created=5s run 10.0.0.1

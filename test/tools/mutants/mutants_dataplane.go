@@ -227,6 +227,8 @@ var dataplaneMutants = []mutant{
 		"dataplane/scrub/decide.go", "cmp.Or(e.Claim, e.RemoteClaim)", "cmp.Or(e.Claim)"},
 	{"a cluster-scoped table keeps IPs outside the pod CIDRs", scrub, "TestScrubClusterTable",
 		"dataplane/scrub/target.go", " || t.Scope == ScopeCluster && e.Connection == nil", ""},
+	{"only a pod that holds the IP ends the wait for a force-deleted one", podip, "TestTrackerEdgeCases",
+		"dataplane/podip/tracker.go", "; !ok || release != nil {", "; !ok && release != nil {"},
 	{"a ready sandbox without IPs is no release", podip, "TestTrackerReadySandbox",
 		"dataplane/podip/pod.go", "p.SandboxReady || ", ""},
 	{"a ready sandbox in the live list keeps its IPs", scrub, "TestScrubKeepsClaimedEntries",
