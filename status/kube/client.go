@@ -27,6 +27,7 @@ import (
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/metadata"
 	"k8s.io/client-go/rest"
+	"k8s.io/client-go/transport"
 	"k8s.io/client-go/util/flowcontrol"
 	"k8s.io/klog/v2"
 
@@ -80,6 +81,9 @@ func NewClient(config *rest.Config, userAgent string) (*Client, error) {
 	config.WarningHandler = rest.NoWarnings{} // a scan reads deprecated resources that the user did not choose
 	if config.RateLimiter == nil {
 		config.RateLimiter = flowcontrol.NewTokenBucketRateLimiter(qps, burst)
+	}
+	if config.CAFile != "" { // other transports are never cloned, and can be http.DefaultTransport or the caller's own
+		config.WrapTransport = transport.Wrappers(keepPings, config.WrapTransport)
 	}
 	clock := &serverClock{}
 	config.Wrap(func(next http.RoundTripper) http.RoundTripper { return clockTransport{next: next, clock: clock} })
