@@ -2,7 +2,6 @@ package status
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"reflect"
 	"slices"
@@ -33,9 +32,11 @@ func CheckLossless(ctx context.Context, client *kube.Client, gvr schema.GroupVer
 
 	var crd struct {
 		Spec struct {
-			Conversion struct{ Strategy string }
-			Versions   []crdVersion
-		}
+			Conversion struct {
+				Strategy string `json:"strategy"`
+			} `json:"conversion"`
+			Versions []crdVersion `json:"versions"`
+		} `json:"spec"`
 	}
 	err = client.Get(ctx, kube.Ref{Resource: crds, Name: gvr.GroupResource().String()}, &crd)
 	if kube.IsNotFound(err) {
@@ -61,20 +62,22 @@ func CheckLossless(ctx context.Context, client *kube.Client, gvr schema.GroupVer
 }
 
 type crdVersion struct {
-	Name    string
-	Storage bool
-	Schema  struct{ OpenAPIV3Schema fieldSchema }
+	Name    string `json:"name"`
+	Storage bool   `json:"storage"`
+	Schema  struct {
+		OpenAPIV3Schema fieldSchema `json:"openAPIV3Schema"`
+	} `json:"schema"`
 }
 
 // fieldSchema is the part of an OpenAPI schema that determines which fields the API server keeps.
 type fieldSchema struct {
-	Type                  string
-	Nullable              bool
-	Properties            map[string]fieldSchema
-	AdditionalProperties  *fieldSchema
-	Items                 *fieldSchema
-	PreserveUnknownFields bool `json:"x-kubernetes-preserve-unknown-fields"`
-	EmbeddedResource      bool `json:"x-kubernetes-embedded-resource"`
+	Type                  string                 `json:"type"`
+	Nullable              bool                   `json:"nullable"`
+	Properties            map[string]fieldSchema `json:"properties"`
+	AdditionalProperties  *fieldSchema           `json:"additionalProperties"`
+	Items                 *fieldSchema           `json:"items"`
+	PreserveUnknownFields bool                   `json:"x-kubernetes-preserve-unknown-fields"`
+	EmbeddedResource      bool                   `json:"x-kubernetes-embedded-resource"`
 }
 
 // UnmarshalJSON also accepts a boolean, which is valid for additionalProperties.
@@ -84,5 +87,5 @@ func (s *fieldSchema) UnmarshalJSON(data []byte) error {
 		return nil
 	}
 	type plain fieldSchema
-	return json.Unmarshal(data, (*plain)(s))
+	return kube.Unmarshal(data, (*plain)(s))
 }

@@ -96,7 +96,7 @@ func (c *podClient) ListNodePods(ctx context.Context) ([]podip.Pod, error) {
 	return pods, nil
 }
 
-func (c *podClient) getObject(ctx context.Context, ref kube.Ref, obj any) error {
+func (c *podClient) getObject[T any](ctx context.Context, ref kube.Ref, obj *T) error {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 	defer cancel()
 	return c.api.Get(ctx, ref, obj)

@@ -14,7 +14,7 @@ import (
 
 // networkPolicy holds the NetworkPolicy fields needed to match pods.
 type networkPolicy struct {
-	Metadata kube.ObjectMeta `json:"metadata"`
+	Metadata metav1.ObjectMeta `json:"metadata"`
 	Spec     struct {
 		PodSelector metav1.LabelSelector `json:"podSelector"`
 	} `json:"spec"`

@@ -30,7 +30,7 @@ func retryRead(ctx context.Context, read func() error) error {
 	return retry.OnError(wait.Backoff{Duration: 100 * time.Millisecond, Jitter: 1, Steps: 2}, retriable, read)
 }
 
-func getObject(ctx context.Context, client *kube.Client, ref kube.Ref, obj any) error {
+func getObject[T any](ctx context.Context, client *kube.Client, ref kube.Ref, obj *T) error {
 	ctx, cancel := context.WithTimeout(ctx, deadline.Of(kube.CheckTimeout))
 	defer cancel()
 	return client.Get(ctx, ref, obj)

@@ -157,7 +157,7 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 
 		if !hadAgents {
 			target.IncompleteSince = nil
-		} else if target.IncompleteSince == nil {
+		} else if target.IncompleteSince.IsZero() { // nil, or it was invalid
 			target.IncompleteSince = new(metav1.NewTime(in.timestamp))
 		}
 		timeout := handOverTimeout

@@ -7,18 +7,18 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/objects"
 )
 
 // object holds the fields of an object that discovery reads.
 type object struct {
-	Metadata kube.ObjectMeta `json:"metadata"`
-	NodeName string          `json:"nodeName"`
+	Metadata metav1.ObjectMeta `json:"metadata"`
+	NodeName string            `json:"nodeName"`
 	Spec     struct {
 		Node        string `json:"node"`
 		NodeName    string `json:"nodeName"`

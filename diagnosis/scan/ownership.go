@@ -92,7 +92,7 @@ func (o *ownership) add(obj *object, node string) {
 		o.owners[id].nodes.Insert(node)
 		o.owners[id].count++
 	}
-	if reason := objects.CheckHolds(obj.Metadata.Standard(), node).Reason; reason == verdict.HasFinalizers || reason == verdict.ExternallyManaged {
+	if reason := objects.CheckHolds(&obj.Metadata, node).Reason; reason == verdict.HasFinalizers || reason == verdict.ExternallyManaged {
 		o.reasons.Insert(reason)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"k8s.io/apimachinery/pkg/types"
-	utiljson "k8s.io/apimachinery/pkg/util/json"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/api/verdict"
@@ -129,7 +128,7 @@ func (t *tally) decode(raw *json.RawMessage) (*object, error) {
 	}
 	// A spec or status of another shape is an error, but the other fields are still decoded.
 	var obj object
-	if err := utiljson.Unmarshal(*raw, &obj); err != nil && obj.Metadata.Name == "" {
+	if err := kube.Unmarshal(*raw, &obj); err != nil && obj.Metadata.Name == "" {
 		return nil, err
 	}
 	return &obj, nil
@@ -167,7 +166,7 @@ func (t *tally) addOwnNames(obj *object, names []ownName, common reasons) {
 		switch {
 		case p == nil || !t.addName(p, own.name):
 		case !p.isNode[own.name]:
-			r.name, r.heldBy = own.name, objects.CheckHolds(obj.Metadata.Standard(), own.name).Reason
+			r.name, r.heldBy = own.name, objects.CheckHolds(&obj.Metadata, own.name).Reason
 			t.addRecord(p.records, r, obj)
 		case obj.Metadata.CreationTimestamp.Time.Before(t.nodes.creationTime(own.name)):
 			p.older++

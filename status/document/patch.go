@@ -1,13 +1,13 @@
 package document
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"maps"
 	"slices"
 	"strconv"
-	"strings"
 
 	utiljson "k8s.io/apimachinery/pkg/util/json"
 	"k8s.io/apimachinery/pkg/util/sets"
@@ -52,11 +52,11 @@ func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 	ordered := slices.Clone(entries)
 	slices.SortStableFunc(ordered, func(a, b Entry) int { return cmp.Or(a.PathIndex-b.PathIndex, b.Index-a.Index) })
 	for _, e := range ordered {
-		keyOrIndex := escapePointer(e.Key)
+		keyOrIndex := e.Key
 		if !e.InMap() {
 			keyOrIndex = strconv.Itoa(e.Index)
 		}
-		pointer := Pointer(paths[e.PathIndex].Path) + "/" + keyOrIndex
+		pointer := Pointer(paths[e.PathIndex].Path, keyOrIndex)
 		unchanged := Test(pointer, e.Raw)
 		var value any
 		if json.Unmarshal(e.Raw, &value) == nil && hasNullInList(value) {
@@ -82,13 +82,14 @@ func hasNullInList(value any) bool {
 // missing field only if the field's parent exists. If the resource has no annotations, the operation therefore tests
 // metadata.annotations itself.
 func testKeepAnnotation(r *Resource) Operation {
+	annotations := FieldPath{"metadata", "annotations"}
 	switch {
 	case !r.annotated:
-		return Test("/metadata/annotations", json.RawMessage("null"))
+		return Test(Pointer(annotations), json.RawMessage("null"))
 	case r.keep == nil:
-		return Test("/metadata/annotations/"+escapePointer(KeepAnnotation), json.RawMessage("null"))
+		return Test(Pointer(annotations, KeepAnnotation), json.RawMessage("null"))
 	}
-	return Test("/metadata/annotations/"+escapePointer(KeepAnnotation), Quote(*r.keep))
+	return Test(Pointer(annotations, KeepAnnotation), Quote(*r.keep))
 }
 
 // testFinalizers returns the test operations that keep a patch from deleting r by accident. The API server deletes a
@@ -120,20 +121,16 @@ func Canonical(raw json.RawMessage) string {
 	if utiljson.Unmarshal(raw, &value) != nil { // unlike encoding/json, it preserves 64-bit integers
 		return ""
 	}
-	return strings.TrimSuffix(string(marshal(value)), "\n")
+	return string(marshal(value))
 }
 
-// Pointer returns the path as a JSON Pointer (RFC 6901).
-func Pointer(path FieldPath) string {
-	var b strings.Builder
-	for _, segment := range path {
-		b.WriteString("/" + escapePointer(segment))
+// Pointer returns the path, followed by any further segments, as a JSON Pointer (RFC 6901).
+func Pointer(path FieldPath, further ...string) string {
+	var pointer jsontext.Pointer
+	for _, segment := range slices.Concat(path, further) {
+		pointer = pointer.AppendToken(segment)
 	}
-	return b.String()
-}
-
-func escapePointer(segment string) string {
-	return strings.NewReplacer("~", "~0", "/", "~1").Replace(segment)
+	return string(pointer)
 }
 
 // Quote returns s as a JSON string.
@@ -142,16 +139,13 @@ func Quote(s string) json.RawMessage {
 	return text
 }
 
-// Encode marshals a patch without HTML escaping, to preserve the entries' bytes. It panics if a value is invalid JSON.
+// Encode marshals a patch without optional escapes, to preserve the entries' bytes. It panics if a value is invalid JSON.
 func Encode(ops []Operation) []byte { return marshal(ops) }
 
-// marshal encodes value without HTML escaping. The result ends with a newline.
 func marshal(value any) []byte {
-	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false)
-	if err := e.Encode(value); err != nil {
+	text, err := jsonv2.Marshal(value, json.DefaultOptionsV1(), jsontext.EscapeForHTML(false), jsontext.EscapeForJS(false))
+	if err != nil {
 		panic("marshal JSON: " + err.Error())
 	}
-	return b.Bytes()
+	return text
 }

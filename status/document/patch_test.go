@@ -81,7 +81,7 @@ func TestRemovalPatch(t *testing.T) {
 			r := mustParse(t, test.json, paths)
 			ops := RemovalPatch(r, paths, r.Entries)
 			got := string(Encode(ops))
-			want := "[" + strings.Join(test.wantOps, ",") + "]\n"
+			want := "[" + strings.Join(test.wantOps, ",") + "]"
 			if got != want {
 				t.Errorf("got  %s\nwant %s", got, want)
 			}

@@ -212,13 +212,13 @@ func (c *Client) GetRawSince(ctx context.Context, ref Ref, resourceVersion strin
 	return c.do(ctx, http.MethodGet, ref, func(req *rest.Request) { req.Param("resourceVersion", resourceVersion) })
 }
 
-// Get reads an object and unmarshals its JSON into obj.
-func (c *Client) Get(ctx context.Context, ref Ref, obj any) error {
+// Get reads an object into obj; see Unmarshal.
+func (c *Client) Get[T any](ctx context.Context, ref Ref, obj *T) error {
 	body, err := c.GetRaw(ctx, ref)
 	if err != nil {
 		return err
 	}
-	return wrapError("decode", ref, unmarshal(body, obj))
+	return wrapError("decode", ref, Unmarshal(body, obj))
 }
 
 // GetMetadata reads the metadata of an object within CheckTimeout. Use IsNotFound to test whether the object is deleted.

@@ -2,7 +2,8 @@ package kube
 
 import (
 	"context"
-	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"io"
 	"net/http"
@@ -21,14 +22,14 @@ const defaultPageSize = 200
 var ErrStop = errors.New("stop listing")
 
 // Each lists a collection and calls fn for each item, holding only one item in memory at a time. It uses the selectors
-// of opts, and opts.Limit as the page size. After an error, the items seen so far are an incomplete list.
+// of opts, and opts.Limit as the page size. Items are decoded as by Unmarshal. After an error, the items seen so far are an
+// incomplete list.
 func Each[T any](ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fn func(*T) error) error {
-	_, err := streamList(ctx, c, collection, opts, runtime.ContentTypeJSON, jsonPages(fn))
+	_, err := streamList(ctx, c, collection, opts, runtime.ContentTypeJSON, func(body io.Reader) (*metav1.List, error) { return decodePage(body, fn) })
 	return err
 }
 
-// EachMetadata is like Each, but requests only the metadata of each item, with managedFields reduced as by
-// DecodeMetadata. An item without a name or UID is an error.
+// EachMetadata is like Each, but requests only the metadata of each item. An item without a name or UID is an error.
 func EachMetadata(
 	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fn func(*metav1.PartialObjectMetadata) error,
 ) error {
@@ -41,17 +42,12 @@ func EachMetadata(
 		}
 		return fn(item)
 	}
-	fallback := jsonPages(func(metadata *wireMetadata) error { return visit(metadata.object()) })
-	_, err := streamProtobuf(ctx, c, collection, opts, acceptMetadataList, visit, fallback)
+	_, err := streamProtobuf(ctx, c, collection, opts, acceptMetadataList, visit)
 	return err
 }
 
 // A pageDecoder consumes the items of a page, and returns the page without them.
 type pageDecoder func(io.Reader) (*metav1.List, error)
-
-func jsonPages[T any](fn func(*T) error) pageDecoder {
-	return func(body io.Reader) (*metav1.List, error) { return decodePage(&jsonStream{body: body}, fn) }
-}
 
 // streamList implements Each for the given Accept header. client-go's pager only follows the continue tokens: the items
 // are consumed by decode, and the pages that the pager receives are empty.
@@ -103,23 +99,30 @@ func streamPage(
 }
 
 // decodePage passes each item to fn and returns the page without its items. It fails unless the input is a complete list.
-func decodePage[T any](stream *jsonStream, fn func(*T) error) (*metav1.List, error) {
+func decodePage[T any](body io.Reader, fn func(*T) error) (*metav1.List, error) {
+	decoder := jsontext.NewDecoder(body, decodeOptions)
 	page, hasItems := &metav1.List{}, false
-	err := stream.each('{', '}', func() error {
-		field, err := stream.name()
+	err := decodeEach(decoder, jsontext.KindBeginObject, func() error {
+		name, err := decoder.ReadToken()
 		if err != nil {
 			return err
 		}
-		switch field {
+		switch name.String() {
 		case "kind":
-			return stream.decode(&page.Kind)
+			return jsonv2.UnmarshalDecode(decoder, &page.Kind)
 		case "metadata":
-			return stream.decode(&page.ListMeta)
+			return jsonv2.UnmarshalDecode(decoder, &page.ListMeta)
 		case "items":
 			hasItems = true
-			return decodeItems(stream, fn)
+			return decodeEach(decoder, jsontext.KindBeginArray, func() error {
+				item := new(T)
+				if err := jsonv2.UnmarshalDecode(decoder, item); err != nil {
+					return err
+				}
+				return fn(item)
+			})
 		default:
-			return stream.decode(new(json.RawMessage))
+			return decoder.SkipValue()
 		}
 	})
 	if err != nil {
@@ -134,27 +137,20 @@ func decodePage[T any](stream *jsonStream, fn func(*T) error) (*metav1.List, err
 	return page, nil
 }
 
-func decodeItems[T any](stream *jsonStream, fn func(*T) error) error {
-	next, err := stream.peek()
-	if err != nil {
+// decodeEach reads an object or an array, and calls consume for each member or element. null counts as empty.
+func decodeEach(decoder *jsontext.Decoder, opening jsontext.Kind, consume func() error) error {
+	token, err := decoder.ReadToken()
+	switch _, isMalformed := errors.AsType[*jsontext.SyntacticError](err); {
+	case err != nil && !isMalformed, token.Kind() == jsontext.KindNull:
 		return err
+	case token.Kind() != opening:
+		return errUnexpectedResponse
 	}
-	if next == 'n' { // null is an empty list
-		return stream.decode(new(json.RawMessage))
-	}
-	return stream.each('[', ']', func() (err error) {
-		item := new(T)
-		if _, hasObjectMeta := any(item).(metav1.Object); hasObjectMeta {
-			var raw []byte
-			if raw, err = stream.value(); err == nil {
-				err = unmarshal(raw, item)
-			}
-		} else {
-			err = stream.decode(item)
-		}
-		if err != nil {
+	for decoder.PeekKind() != jsontext.KindEndObject && decoder.PeekKind() != jsontext.KindEndArray {
+		if err := consume(); err != nil {
 			return err
 		}
-		return fn(item)
-	})
+	}
+	_, err = decoder.ReadToken()
+	return err
 }

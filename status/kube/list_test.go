@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/iotest"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -19,6 +20,11 @@ const (
 	testItems = `"items":[{"metadata":{"name":"a","uid":"1"}},{"metadata":{"name":"b","uid":"2"}}]`
 	testPage  = `{"kind":"PartialObjectMetadataList","apiVersion":"meta.k8s.io/v1","metadata":{"continue":"next"},` + testItems + `}`
 )
+
+// nestedItems is like testItems, but its first item has the given number of levels.
+func nestedItems(levels int) string {
+	return strings.Replace(testItems, "[{", `[{"spec":`+strings.Repeat("[", levels-1)+strings.Repeat("]", levels-1)+",", 1)
+}
 
 // listNodeNames returns the names of the Nodes, which it lists in pages of two. It stops at a Node named "stop".
 func listNodeNames(t *testing.T, client *Client) (names []string, err error) {
@@ -47,11 +53,7 @@ func TestEachAcceptsLists(t *testing.T) {
 		{name: "no items", body: `{"kind":"NodeList"}`},
 		{name: "null items", body: `{"kind":"PartialObjectMetadataList","items":null}`},
 		{name: "white space", body: strings.NewReplacer(",", " ,\n", ":", " :\t", "]", "\r\n]").Replace(` {"kind":"NodeList",` + testItems + `}`), want: []string{"a", "b"}},
-		{
-			name: "item with the 10,000 levels that the API server allows",
-			body: `{"kind":"NodeList",` + strings.Replace(testItems, "[{", `[{"spec":`+strings.Repeat("[", 9999)+strings.Repeat("]", 9999)+",", 1) + `}`,
-			want: []string{"a", "b"},
-		},
+		{name: "deep item", body: `{"kind":"NodeList",` + nestedItems(9998) + `}`, want: []string{"a", "b"}},
 		// listNodeNames returns ErrStop for the name "stop".
 		{name: "callback stops at the second item", body: strings.Replace(testPage, `"b"`, `"stop"`, 1), want: []string{"a"}},
 	}
@@ -76,13 +78,14 @@ func TestEachRejectsInvalidLists(t *testing.T) {
 		"one object":         `{"kind":"Node","metadata":{"name":"a"}}`,
 		"items is an object": `{"kind":"NodeList","items":{}}`,
 		"null item":          `{"kind":"NodeList","items":[null]}`,
+		"too deep":           `{"kind":"NodeList",` + nestedItems(9999) + `}`,
 		"item without UID":   `{"kind":"NodeList","items":[{"metadata":{"name":"a"}}]}`,
 		// testPage is valid and has a continue token, but the server also returns it as the next page.
 		"repeated continue token": testPage,
 	} {
 		client := newFakeClient(t, respond(http.StatusOK, body))
-		if got, err := listNodeNames(t, client); err == nil {
-			t.Errorf("%s: got %v, want an error", name, got)
+		if got, err := listNodeNames(t, client); err == nil || !strings.HasPrefix(err.Error(), "list nodes: ") || len(err.Error()) > 300 {
+			t.Errorf("%s: got %v and %.500v, want a short error that names the resource", name, got, err)
 		}
 	}
 }
@@ -137,19 +140,17 @@ func FuzzDecodePage(f *testing.F) {
 	ignore := func(*metav1.PartialObjectMetadata) error { return nil }
 	f.Fuzz(func(t *testing.T, data string) {
 		body := strings.NewReader(data)
-		stream := &jsonStream{body: body}
-		if _, err := decodePage(stream, ignore); err != nil {
+		if _, err := decodePage(iotest.OneByteReader(body), ignore); err != nil {
 			return
 		}
-		data = data[:len(data)-body.Len()-len(stream.unread)]
+		data = data[:len(data)-body.Len()]
 		if !json.Valid([]byte(data)) {
 			t.Fatalf("accepted invalid JSON %q", data)
 		}
 
 		const maxPrefixes = 500 // checking every prefix takes quadratic time
 		for n := range min(len(data), maxPrefixes) {
-			truncated := &jsonStream{body: strings.NewReader(data[:n])}
-			if _, err := decodePage(truncated, ignore); err == nil {
+			if _, err := decodePage(strings.NewReader(data[:n]), ignore); err == nil {
 				t.Fatalf("accepted truncated page %q", data[:n])
 			}
 		}

@@ -6,6 +6,8 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/test/framework"
 )
 
 // TestTypedReadsIgnoreInvalidManagedFields uses a time that the API server returns, but that metav1.Time rejects.
@@ -27,4 +29,14 @@ func TestTypedReadsIgnoreInvalidManagedFields(t *testing.T) {
 	if err != nil || listed.Spec.ProviderID != "id" {
 		t.Errorf("Each: got %+v and error %v", listed.Spec, err)
 	}
+}
+
+// TestReadsMatchNamesExactly uses fields that a custom resource can have next to the standard ones.
+func TestReadsMatchNamesExactly(t *testing.T) {
+	const object = `{"metadata": {"name": "a", "managedFields": [{"manager": "m"}]}, "Metadata": {"name": "b"}, "spec": {"PROVIDERID": "id"}}`
+	var node corev1.Node
+	if err := newFakeClient(t, respond(http.StatusOK, object)).Get(t.Context(), Ref{Resource: Nodes, Name: "a"}, &node); err != nil {
+		t.Fatal(err)
+	}
+	framework.Equal(t, node, corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "a", ManagedFields: []metav1.ManagedFieldsEntry{{Manager: "m"}}}})
 }

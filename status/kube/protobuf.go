@@ -29,13 +29,13 @@ type message[T any] interface {
 func EachProtobuf[T any, PT message[T]](
 	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fn func(*T) error,
 ) (resourceVersion string, err error) {
-	return streamProtobuf[T, PT](ctx, c, collection, opts, runtime.ContentTypeProtobuf+","+runtime.ContentTypeJSON, fn, jsonPages(fn))
+	return streamProtobuf[T, PT](ctx, c, collection, opts, runtime.ContentTypeProtobuf+","+runtime.ContentTypeJSON, fn)
 }
 
-// streamProtobuf passes the items of protobuf pages to fn, and any other page to fallback. apimachinery's serializer would hold a whole
-// page in memory, so this only splits the page, and the generated code decodes each item.
+// streamProtobuf passes the items of protobuf and JSON pages to fn. apimachinery's serializer would hold a whole page in memory,
+// so this only splits the page, and the generated code decodes each item.
 func streamProtobuf[T any, PT message[T]](
-	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, fn func(*T) error, fallback pageDecoder,
+	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, fn func(*T) error,
 ) (resourceVersion string, err error) {
 	// Errors also arrive as protobuf, which only the metadata client's codecs can decode.
 	clone := *c
@@ -46,7 +46,7 @@ func streamProtobuf[T any, PT message[T]](
 	return streamList(ctx, &clone, collection, opts, accept, func(body io.Reader) (*metav1.List, error) {
 		r := bufio.NewReaderSize(body, 64<<10)
 		if magic, _ := r.Peek(4); string(magic) != "k8s\x00" {
-			return fallback(r)
+			return decodePage(r, fn)
 		}
 		_, _ = r.Discard(4)
 		return decodeProtobufPage(r, func(data []byte) error {

@@ -4,15 +4,15 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"fmt"
-	"strings"
 	"time"
 
 	jsonpatch "gopkg.in/evanphx/json-patch.v4"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
-	utiljson "k8s.io/apimachinery/pkg/util/json"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/util/retry"
 
@@ -26,25 +26,41 @@ var reportBackoff = wait.Backoff{Duration: 20 * time.Millisecond, Factor: 1.2, J
 // that Go does not, such as 2026-01-01t00:00:00z.
 type storedReport struct {
 	metav1.TypeMeta
-	Metadata ObjectMeta      `json:"metadata"`
-	Status   json.RawMessage `json:"status"`
+	Metadata metav1.ObjectMeta `json:"metadata"`
+	Status   json.RawMessage   `json:"status"`
 }
 
 // decode returns the report, and whether it had invalid times. Those are replaced, and Ready is then Unknown.
 func (s *storedReport) decode(now Time) (report *v1alpha1.SweepReport, damaged bool, err error) {
-	report = &v1alpha1.SweepReport{TypeMeta: s.TypeMeta, ObjectMeta: s.Metadata.ObjectMeta}
+	report = &v1alpha1.SweepReport{TypeMeta: s.TypeMeta, ObjectMeta: s.Metadata}
 	if len(s.Status) == 0 {
 		return report, false, nil
 	}
-	var fields any
-	if err := utiljson.Unmarshal(s.Status, &fields); err != nil { // unlike encoding/json, it preserves 64-bit integers
-		return nil, false, err
+	// An invalid time is dropped. That of a deletion starts a wait, so it becomes the current time instead.
+	decodeTime := func(decoder *jsontext.Decoder, t *time.Time, layout string) error {
+		var text *string
+		if err := jsonv2.UnmarshalDecode(decoder, &text); err != nil || text == nil {
+			return err
+		}
+		parsed, err := time.Parse(layout, *text)
+		// Year 1 would be encoded as null, and a time zone can move year 9999 out of the schema's range.
+		if year := parsed.UTC().Year(); err == nil && year > 1 && year <= 9999 {
+			*t = parsed.Local()
+			return nil
+		}
+		damaged = true
+		if field := decoder.StackPointer().LastToken(); field == "deletionTime" || field == "lastDeletionTime" {
+			*t = now.Later().Truncate(time.Second)
+		}
+		return nil
 	}
-	text := s.Status
-	if damaged = repairTimes(fields, now.Later()); damaged {
-		text, _ = json.Marshal(fields) // cannot fail for decoded JSON
-	}
-	if err := json.Unmarshal(text, &report.Status); err != nil {
+	times := jsonv2.WithUnmarshalers(jsonv2.JoinUnmarshalers(
+		jsonv2.UnmarshalFromFunc(func(d *jsontext.Decoder, t *metav1.Time) error { return decodeTime(d, &t.Time, time.RFC3339) }),
+		jsonv2.UnmarshalFromFunc(func(d *jsontext.Decoder, t *metav1.MicroTime) error {
+			return decodeTime(d, &t.Time, metav1.RFC3339Micro)
+		}),
+	))
+	if err := jsonv2.Unmarshal(s.Status, &report.Status, decodeOptions, times); err != nil {
 		return nil, false, wrapError("decode", Ref{Resource: v1alpha1.SweepReports, Name: report.Name}, err)
 	}
 
@@ -58,39 +74,6 @@ func (s *storedReport) decode(now Time) (report *v1alpha1.SweepReport, damaged b
 		}}
 	}
 	return report, damaged, nil
-}
-
-// repairTimes removes the times that cannot be decoded and written back, and reports whether there were any. The time
-// of a deletion starts a wait, so it becomes the current time instead.
-func repairTimes(value any, now time.Time) (damaged bool) {
-	switch value := value.(type) {
-	case []any:
-		for _, item := range value {
-			damaged = repairTimes(item, now) || damaged
-		}
-	case map[string]any:
-		for key, child := range value {
-			text, isString := child.(string)
-			if !isString || (!strings.HasSuffix(key, "Time") && !strings.HasSuffix(key, "Since")) {
-				damaged = repairTimes(child, now) || damaged
-				continue
-			}
-			layout := time.RFC3339
-			if key == "lastDeletionTime" {
-				layout = metav1.RFC3339Micro
-			}
-			// Year 1 would be encoded as null, and a time zone can move year 9999 out of the schema's range.
-			if t, err := time.Parse(layout, text); err == nil && t.UTC().Year() > 1 && t.UTC().Year() <= 9999 {
-				continue
-			}
-			damaged = true
-			delete(value, key)
-			if key == "deletionTime" || key == "lastDeletionTime" {
-				value[key] = now.UTC().Format(layout)
-			}
-		}
-	}
-	return damaged
 }
 
 // GetReport reads a SweepReport. The error satisfies apierrors.IsNotFound if the object or its CRD is missing.

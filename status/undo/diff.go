@@ -152,7 +152,7 @@ func (d *entriesDiff) diffPath(raw []byte, changes []*restoration) {
 	if current.isMap {
 		// Testing only the added keys, and not the resourceVersion, avoids conflicts with the writers of other keys.
 		for _, entry := range allMissing {
-			pointer := document.Pointer(append(slices.Clone(path), *entry.Key))
+			pointer := document.Pointer(path, *entry.Key)
 			keyIsAbsent := document.Test(pointer, json.RawMessage("null")) // a missing key compares equal to null
 			d.operations = append(d.operations, keyIsAbsent, document.Add(pointer, entry.Value))
 		}
@@ -167,7 +167,7 @@ func (d *entriesDiff) diffPath(raw []byte, changes []*restoration) {
 	d.operations = append(d.operations, document.TestResourceVersion(d.metadata.ResourceVersion)) // no test shows that an item is absent
 	for i, entry := range allMissing {
 		index := min(max(*entry.Index, 0), len(current.items)+i) // the index is untrusted, and the list may have shrunk
-		d.operations = append(d.operations, document.Add(document.Pointer(path)+"/"+strconv.Itoa(index), entry.Value))
+		d.operations = append(d.operations, document.Add(document.Pointer(path, strconv.Itoa(index)), entry.Value))
 	}
 }
 

@@ -52,8 +52,8 @@ type HistoryRecords struct {
 
 // encodedRemoval omits the other fields of a Removal, because the schema accepts times that Go cannot decode.
 type encodedRemoval struct {
-	Metadata kube.ObjectMeta `json:"metadata"`
-	Records  string          `json:"records"`
+	Metadata metav1.ObjectMeta `json:"metadata"`
+	Records  string            `json:"records"`
 }
 
 // removalPageSize limits a page of Removals to 70 MB.
@@ -210,7 +210,7 @@ func (r *historyReader) read(
 	opts := part.listOptions(r.report)
 	opts.Limit = removalPageSize
 	err := kube.Each(ctx, r.client, removals, opts, func(removal *encodedRemoval) error {
-		if !opens(&removal.Metadata.ObjectMeta) {
+		if !opens(&removal.Metadata) {
 			return nil
 		}
 		s := removalRecords{name: removal.Metadata.Name, isConfirmed: removal.Metadata.Labels[v1alpha1.ReasonLabel] != string(verdict.Unconfirmed)}
