@@ -70,11 +70,11 @@ func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 }
 
 // isUpToDate reports whether a row needs no write. It ignores small differences in the times, so that an idle cluster causes few
-// writes. An older CRD drops lastProgressTime, so its absence is no reason for one.
+// writes.
 func isUpToDate(current, desired v1alpha1.OwnerStatus) bool {
 	sweepLag := desired.LastSweepTime.Sub(current.LastSweepTime.Time).Abs()
 	progressLag := desired.LastProgressTime.Sub(current.LastProgressTime.Time).Abs()
-	if sweepLag >= rowRefreshInterval || (progressLag >= v1alpha1.HeartbeatInterval && !current.LastProgressTime.IsZero()) {
+	if sweepLag >= rowRefreshInterval || progressLag >= v1alpha1.HeartbeatInterval {
 		return false
 	}
 	current.LastSweepTime = desired.LastSweepTime // exclude the time from the comparison; current is a copy

@@ -52,7 +52,7 @@ func TestSetRows(t *testing.T) {
 
 	for name, tc := range map[string]struct{ before, want rows }{
 		"a missing row is added":    {before: rows{otherAgent}, want: rows{desired, otherAgent}},
-		"a recent row is kept":      {before: rows{recent}, want: rows{recent}},
+		"missing progress is added": {before: rows{recent}, want: rows{desired}},
 		"recent progress is kept":   {before: rows{progressed}, want: rows{progressed}},
 		"old progress is refreshed": {before: rows{stalled}, want: rows{desired}},
 		"an old row is refreshed":   {before: rows{old}, want: rows{desired}},

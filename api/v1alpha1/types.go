@@ -200,7 +200,7 @@ type DeletedNode struct {
 	Hostname string `json:"hostname,omitempty"`
 	// DeletionTime is when an agent observed the deletion. A maxStale hold ends one hour later.
 	DeletionTime metav1.Time `json:"deletionTime,omitzero"`
-	// NodeCount is the number of Nodes just before the deletion, if an agent has watched that. It counts as a drop by one, so that a hold also starts if the stored CRD has no nodeHistory.
+	// NodeCount is the number of Nodes just before the deletion, and counts as a drop by one. Agents keep a stored value, but record new deletions in nodeHistory.
 	NodeCount int64 `json:"nodeCount,omitempty"`
 	// Held is true if a maxStale hold has started for the node, so that the next owner of a resource continues it.
 	Held bool `json:"held,omitempty"`

@@ -72,7 +72,7 @@ func (l *dropLog) addReported(s *v1alpha1.SweepReportStatus, now kube.Time) {
 	l.add(slices.DeleteFunc(drops, func(drop Drop) bool { return newest.Sub(drop.timestamp) > dropRetention })...)
 }
 
-// reportedDrops includes those that the deleted Nodes imply. They are all that a report has if its CRD has no node history.
+// reportedDrops includes those that the deleted Nodes imply, which are all that a report from before the node history has.
 func reportedDrops(s *v1alpha1.SweepReportStatus) []v1alpha1.NodeDrop {
 	drops := slices.Clone(s.NodeHistory.Drops)
 	for _, node := range s.DeletedNodes {

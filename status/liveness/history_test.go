@@ -228,20 +228,6 @@ func TestStalledWatchKeepsLaterCount(t *testing.T) {
 	})
 }
 
-// TestWatchedDropNeedsNoNodeHistory has a report whose CRD has pruned the node history.
-func TestWatchedDropNeedsNoNodeHistory(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		old := numbered("old", 20)
-		first, next := NewTracker(nil, nil), NewTracker(nil, nil)
-		applyList(first, old...)
-		for _, name := range old[9:] {
-			framework.Equal(t, first.applyEvent(new(nodeNamed(name)), watch.Deleted), nil)
-		}
-		next.Merge(&v1alpha1.SweepReportStatus{DeletedNodes: first.DeletedNodes()})
-		framework.Equal(t, describeExcess(next), "20>9 0s")
-	})
-}
-
 // TestAddDeletionsTakesNoCount verifies that the CLI finds no drop of its own, but does compare the recorded ones with its list.
 func TestAddDeletionsTakesNoCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

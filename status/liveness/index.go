@@ -34,7 +34,7 @@ type record struct {
 	// deletionTime is by the local clock, which times the waits. timestamp is the same moment as the SweepReport has it.
 	deletionTime time.Time
 	timestamp    time.Time
-	nodeCount    int64 // just before the deletion; 0 unless a watch has seen that
+	nodeCount    int64 // from a stored SweepReport
 	held         bool
 	skewed       bool
 }

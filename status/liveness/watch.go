@@ -270,7 +270,6 @@ func (t *Tracker) applyEvent(obj any, event watch.EventType) error {
 	case watch.Added:
 		t.history.nodeAdded(node.CreationTimestamp.Time)
 	case watch.Deleted:
-		t.nodes.records[node.Name].nodeCount = int64(t.history.count)
 		t.history.nodeDeleted(t.Now())
 	}
 	return nil

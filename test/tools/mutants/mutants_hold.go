@@ -87,8 +87,6 @@ var holdMutants = []mutant{
 		"status/liveness/history.go", "h.newest = latest(h.newest, h.reported.newest)", ""},
 	{"hold: a stalled watch overwrites no later count", liveness, "TestStalledWatchKeepsLaterCount",
 		"status/liveness/history.go", "current = t.history.reported", ""},
-	{"hold: a watched drop needs no node history", liveness, "TestWatchedDropNeedsNoNodeHistory",
-		"status/liveness/watch.go", "t.nodes.records[node.Name].nodeCount = int64(t.history.count)", ""},
 	{"hold: a count survives a reload", sweep, "TestMissedDeletionsCountBeforeAdditions/Confirm_and_a_reload",
 		"status/liveness/deleted.go", "t.history = previous.history", ""},
 	{"hold: a new agent compares with the reported count", simulation, "TestAllAgentsDieInMassDeletion/0",

@@ -180,9 +180,8 @@ spec:
                       type: string
                     nodeCount:
                       description: NodeCount is the number of Nodes just before the
-                        deletion, if an agent has watched that. It counts as a drop
-                        by one, so that a hold also starts if the stored CRD has no
-                        nodeHistory.
+                        deletion, and counts as a drop by one. Agents keep a stored
+                        value, but record new deletions in nodeHistory.
                       format: int64
                       type: integer
                   required:
