@@ -25,6 +25,8 @@ type Item struct {
 	Resource *document.Resource
 	// Paths holds the field path of each of the node's entries. For an object, it holds one empty string.
 	Paths []string
+	// Bytes is the size of the paths, keys and values of the node's entries. It is zero for an object.
+	Bytes int
 	// Hash changes whenever the item is modified or recreated.
 	Hash [sha256.Size]byte
 	// Protection, if set, keeps the item regardless of its node.

@@ -40,7 +40,7 @@ type Config struct {
 	// from 1% to 100%, and defaults to 50%.
 	MaxStale Percent `json:"maxStale"`
 	// MaxRemovals limits the nodes whose entries a resource loses in 10 seconds, or the objects that a target loses, from
-	// 1 to 4500. Defaults to 50. One batch has at most 100.
+	// 1 to 4500. Defaults to 50. One batch has at most 100 objects, or the entries of 1,000 nodes.
 	MaxRemovals int `json:"maxRemovals"`
 	// Report identifies the SweepReport in which agents publish their status.
 	Report SweepReportReference `json:"report"`

@@ -18,14 +18,15 @@ const (
 )
 
 // managersOf returns the field managers to record for each of the entries, which come from the resource with the given JSON.
-func managersOf(resource []byte, paths []document.EntryPath, entries []document.Entry) [][]document.FieldManager {
+// allFit is false if it has left some out because of the limit of a batch.
+func managersOf(resource []byte, paths []document.EntryPath, entries []document.Entry) (result [][]document.FieldManager, allFit bool) {
 	recordBytes := map[string]int{}
 	for _, entry := range entries {
 		recordBytes[entry.Node] += overheadBytes + len(entry.Key) + len(entry.Raw)
 	}
 
 	all := document.ParseManagers(resource)
-	result := make([][]document.FieldManager, len(entries))
+	result, allFit = make([][]document.FieldManager, len(entries)), true
 	batchBytes := 0
 	for pathIndex, path := range paths {
 		var atPath []document.Entry
@@ -50,6 +51,7 @@ func managersOf(resource []byte, paths []document.EntryPath, entries []document.
 				claim.Fields.Iterate(func(field fieldpath.Path) { depth = max(depth, len(field)) })
 				manager := document.NewFieldManager(claim.ManagerID, claim.Fields)
 				size := overheadBytes + len(manager.Manager) + len(manager.Fields)
+				allFit = allFit && batchBytes+size <= maxManagerBytes
 				if depth <= maxFieldDepth && max(batchBytes, recordBytes[entry.Node])+size <= maxManagerBytes {
 					result[positions[i]] = append(result[positions[i]], manager)
 					batchBytes += size
@@ -58,5 +60,5 @@ func managersOf(resource []byte, paths []document.EntryPath, entries []document.
 			}
 		}
 	}
-	return result
+	return result, allFit
 }

@@ -43,7 +43,8 @@ func TestRecordedManagersAreBounded(t *testing.T) {
 				t.Fatal(err)
 			}
 			recorded := 0
-			for _, managers := range managersOf(test.resource, nodesPath, resource.Entries) {
+			all, _ := managersOf(test.resource, nodesPath, resource.Entries)
+			for _, managers := range all {
 				recorded += len(managers)
 			}
 			framework.Equal(t, recorded, test.want)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -26,6 +27,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/liveness"
 )
 
 // Store accesses the resources of one target. It is safe for concurrent use.
@@ -152,6 +154,7 @@ func (s *Store) Read(ctx context.Context, key types.NamespacedName, visit func(*
 			}
 			item.Truncated = item.Truncated || entry.Truncated
 			item.Paths = append(item.Paths, pathNames[entry.PathIndex])
+			item.Bytes += len(pathNames[entry.PathIndex]) + len(entry.Key) + len(entry.Raw)
 			// The list index is not hashed, because it changes when other entries are added or removed.
 			fmt.Fprintf(hasher, "%s %d %q %d %s", resource.UID, entry.PathIndex, entry.Key, len(entry.Raw), entry.Raw)
 		}
@@ -184,7 +187,12 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 	entries := resource.EntriesOf(nodes)
 
 	log := s.undo.Logger.With(zap.String("namespace", resource.Namespace), zap.String("name", resource.Name))
-	records := s.undoRecords(batch.Items, entries)
+	managers, allFit := managersOf(resource.JSON, s.target.Paths, entries)
+	resource.JSON = nil // the caller may keep the items
+	if !allFit && len(nodes) > liveness.BaseConfirmNames {
+		return nil, errors.New("the batch has too many field managers to record") // the caller retries with fewer nodes
+	}
+	records := s.undoRecords(batch.Items, entries, managers)
 	if err := s.undo.Write(batch.Reason, records...); err != nil {
 		return nil, fmt.Errorf("nothing was removed from %s: %w", cache.ObjectName(resource.NamespacedName), err)
 	}
@@ -263,11 +271,7 @@ func (s *Store) removalPatch(resource *document.Resource, nodes []string) []byte
 	return document.Encode(document.RemovalPatch(resource, s.target.Paths, entries))
 }
 
-func (s *Store) undoRecords(items []*status.Item, entries []document.Entry) []status.UndoRecord {
-	resource := items[0].Resource
-	managers := managersOf(resource.JSON, s.target.Paths, entries)
-	resource.JSON = nil // the caller may keep the items
-
+func (s *Store) undoRecords(items []*status.Item, entries []document.Entry, managers [][]document.FieldManager) []status.UndoRecord {
 	byNode := map[string][]status.RemovedEntry{}
 	for i := range entries {
 		entry := &entries[i]

@@ -20,8 +20,10 @@ import (
 )
 
 const (
-	// MaxConfirmNames is the number of names whose GETs fit in a second of kube.Client's rate limit.
-	MaxConfirmNames = 100
+	// BaseConfirmNames is the number of names whose GETs fit in a second of kube.Client's rate limit.
+	BaseConfirmNames = 100
+	// MaxConfirmNames is the most that Confirm takes.
+	MaxConfirmNames = 1000
 	// MaxConfirmTime is how long after the start of its oldest GET Confirm stops waiting for the others.
 	MaxConfirmTime = 3 * time.Second
 	// nodePageSize is client-go's default page size.
@@ -50,7 +52,7 @@ type Confirmation struct {
 //   - It adds a consistent list of Nodes to the cache, which started after since and ended within the last minute. Call
 //     Lookup again afterward: the list finds the Nodes that the watch has missed, under all of their aliases.
 //   - It gets each name that is still absent, and the deleted Node of which it is an alias, in order and for at most
-//     MaxConfirmTime.
+//     MaxConfirmTime. Beyond BaseConfirmNames, GETs start only in the first second, so that they take little time from a write.
 //
 // A name whose GET fails or comes too late is left out of the result. Confirm fails if the list does, if a GET finds a
 // Node, or if failed GETs leave no name confirmed.
@@ -132,8 +134,9 @@ func (t *Tracker) disputeLocked(name string) {
 func (t *Tracker) getNodes(ctx context.Context, names []string) (Confirmation, error) {
 	required := map[string][]string{} // the GETs that confirm each name
 	var gets []string
+	isBase := sets.New[string]() // the GETs of the first BaseConfirmNames
 	t.mu.RLock()
-	for _, name := range names {
+	for i, name := range names {
 		node := t.nodes.find(name)
 		if node != nil && node.live {
 			continue
@@ -143,6 +146,9 @@ func (t *Tracker) getNodes(ctx context.Context, names []string) (Confirmation, e
 			required[name] = append(required[name], node.names[0])
 		}
 		gets = append(gets, required[name]...)
+		if i < BaseConfirmNames {
+			isBase.Insert(required[name]...)
+		}
 	}
 	disputed := sets.New(gets...).Intersection(sets.KeySet(t.disputed))
 	t.mu.RUnlock()
@@ -167,7 +173,8 @@ func (t *Tracker) getNodes(ctx context.Context, names []string) (Confirmation, e
 		}
 	}
 
-	end := time.Now().Add(deadline.Of(MaxConfirmTime) - start.Sub(oldest))
+	first := time.Now().Add(-start.Sub(oldest))
+	end := first.Add(deadline.Of(MaxConfirmTime))
 	ctx, cancel := context.WithDeadline(ctx, end)
 	defer cancel()
 	var (
@@ -176,14 +183,14 @@ func (t *Tracker) getNodes(ctx context.Context, names []string) (Confirmation, e
 		failure error
 		latency time.Duration // of the latest NotFound
 	)
-	group.SetLimit(MaxConfirmNames / 4) // waiting for the rate limiter or in the server's queue counts toward each timeout
+	group.SetLimit(BaseConfirmNames / 4) // waiting for the rate limiter or in the server's queue counts toward each timeout
 	for _, name := range pending {
 		group.Go(func() error {
 			sent := time.Now()
 			mu.Lock()
 			tooLate := sent.Add(latency).After(end) // waiting for it would only take time from the write
 			mu.Unlock()
-			if tooLate {
+			if tooLate || !isBase.Has(name) && sent.Sub(first) >= MaxConfirmTime/3 {
 				return nil
 			}
 			_, err := t.client.GetMetadata(ctx, kube.Ref{Resource: kube.Nodes, Name: name})

@@ -24,16 +24,22 @@ const (
 	writeWindow = 2 * liveness.MaxConfirmTime
 	// minWriteTime is how much of writeWindow must remain for a write to be attempted. With less, it would often time out.
 	minWriteTime = 500 * time.Millisecond
+	// maxLargeBatchBytes limits the entries of a batch that exceeds liveness.BaseConfirmNames. Its patch then stays below the 1 MiB
+	// that many gateways allow.
+	maxLargeBatchBytes = 128 << 10
 )
 
 // selectBatch chooses the items to remove in this reconcile. A batch is limited both in items and in entries, because
-// one item can consist of many entries.
+// one item can consist of many entries. Each write of a shared resource rewrites all of it, so small entries go in large batches.
 func (r *run) selectBatch(expired []*item) []*item {
 	maxItems := min(r.target.MaxRemovals, liveness.MaxConfirmNames)
+	if r.target.Objects != nil || r.state.hasLargeBatchFailed {
+		maxItems = min(maxItems, liveness.BaseConfirmNames)
+	}
 	if r.now().Before(r.state.nextBatch) {
 		maxItems = 0
 	}
-	entriesLeft := status.MaxRemovalsLimit
+	entriesLeft, bytesLeft := status.MaxRemovalsLimit, maxLargeBatchBytes
 
 	// Items that failed before come last, so that they cannot starve the others.
 	slices.SortStableFunc(expired, func(a, b *item) int { return a.candidate.lastFailure.Compare(b.candidate.lastFailure) })
@@ -45,11 +51,11 @@ func (r *run) selectBatch(expired []*item) []*item {
 				cache.ObjectName(r.key), it.Size(), it.Node)
 			it.decision = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
 			r.addError(err)
-		case len(batch) == maxItems || it.Size() > entriesLeft:
+		case len(batch) == maxItems || it.Size() > entriesLeft || len(batch) >= liveness.BaseConfirmNames && it.Bytes > bytesLeft:
 			it.decision = deferral
 		default:
 			batch = append(batch, it)
-			entriesLeft -= it.Size()
+			entriesLeft, bytesLeft = entriesLeft-it.Size(), bytesLeft-it.Bytes
 		}
 	}
 	return batch
@@ -93,6 +99,10 @@ func (r *run) removeBatch(ctx context.Context, selected, expired []*item) {
 	}
 	if len(batch.Items) > 0 {
 		removals, removeErr := r.store.Remove(ctx, batch)
+		if removeErr != nil && len(batch.Items) > liveness.BaseConfirmNames {
+			// A gateway, a webhook or the deadline may allow only less. Any other error recurs with the next batch.
+			r.state.hasLargeBatchFailed, removeErr = true, nil
+		}
 		maps.Copy(outcomes, removals)
 		err = cmp.Or(err, removeErr)
 	}
@@ -125,13 +135,15 @@ func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
 			return timeLeft
 		},
 	}
-	for _, it := range items {
+	for i, it := range items {
 		switch {
 		case err != nil:
 			it.decision = unconfirmed(err)
 		case !confirmed.Absent.Has(it.Node):
 			it.decision = deferral
-			it.candidate.lastFailure = r.now()
+			if i < liveness.BaseConfirmNames { // the others may have had no GET, so they keep their place
+				it.candidate.lastFailure = r.now()
+			}
 		case r.isStillStale(it.Item):
 			batch.Items = append(batch.Items, it.Item)
 		default:
@@ -215,7 +227,8 @@ func (r *run) scheduleNextBatch(expired []*item) {
 		}
 	}
 	if !deferred {
-		r.state.retries = 0 // nothing is left to retry, for example because another agent removed the items
+		// Nothing is left to retry, for example because another agent removed the items.
+		r.state.retries, r.state.hasLargeBatchFailed = 0, false
 	}
 	untilNextBatch := r.state.nextBatch.Sub(r.now())
 

@@ -313,7 +313,10 @@ func TestBacklogFitsRateLimit(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		expectEqual(f, "GETs", f.requests["GET nodes"], 2*resources*keys)
+		// A batch can end between the two GETs of a name.
+		if repeated := f.requests["GET nodes"] - 2*resources*keys; repeated < 0 || repeated > resources {
+			f.Errorf("got %d GETs more than two for each key", repeated)
+		}
 	})
 }
 

@@ -81,6 +81,8 @@ type keyState struct {
 	ownedSince time.Time             // when the key was first read successfully
 	nextBatch  time.Time             // earliest time of the next write
 	retries    int                   // consecutive batches that returned neither an outcome nor an error
+	// hasLargeBatchFailed keeps the batches small for the rest of a backlog.
+	hasLargeBatchFailed bool
 
 	retainedStale, retainedKept int // this key's share of the Reconciler's counts
 }

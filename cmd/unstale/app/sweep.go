@@ -75,7 +75,7 @@ on purpose, by unstale.dev/keep or by "reportOnly", does not count.`,
 	flags := cmd.Flags()
 	flags.StringVar(&o.maxStale, "max-stale", "",
 		"With --yes, skip a resource if more than this `percentage` of the nodes in it, and at least five, are gone. Overrides maxStale, which is 50% by default")
-	flags.IntVar(&o.batchSize, "batch-size", sweep.DefaultBatchSize, "Maximum number of nodes whose entries are removed in one request, from 1 to 100")
+	flags.IntVar(&o.batchSize, "batch-size", sweep.DefaultBatchSize, "Maximum number of nodes whose entries are removed in one request, from 1 to 1000")
 	flags.StringVar(&o.undoFile, "undo-file", "",
 		"Path of the undo `file` to create, or - for standard output. Defaults to unstale-undo-TIME.jsonl")
 	return cmd
