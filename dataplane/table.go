@@ -83,6 +83,8 @@ type Connection struct {
 	Packets *PacketCounts
 	// Unacknowledged is true if the server of a TCP connection has not acknowledged all that the client has sent.
 	Unacknowledged bool
+	// Opening is true if the client of a TCP connection is waiting for the answer to its SYN.
+	Opening bool
 	// Bypassed is true if some packets may not pass conntrack, as in a flowtable. Packets and Unacknowledged then prove nothing.
 	Bypassed bool
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/dataplane/backend"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 )
@@ -21,6 +22,7 @@ func LogFinding(log *zap.Logger, table string, f verdict.Finding) {
 		zap.String("table", table),
 		zap.String("ip", f.Key),
 		zap.String("entry", f.Path),
+		zap.Int("entries", f.Entries),
 		zap.String("verdict", string(f.Verdict)),
 		zap.String("reason", string(f.Reason)),
 		zap.String("message", f.Message),
@@ -38,7 +40,8 @@ func LogFinding(log *zap.Logger, table string, f verdict.Finding) {
 }
 
 // Report converts a scrubber report to the format that all targets share. Each set or map with findings becomes a
-// resource. Each finding gets the IP as its Key, and the text of the entry as its Path.
+// resource. Each finding gets the IP as its Key, and the text of the entry as its Path. The attempts to connect to a dead
+// backend share one finding, because there can be thousands.
 func Report(r *scrub.TargetReport) status.TargetReport {
 	report := status.TargetReport{
 		Target:    r.Target,
@@ -47,7 +50,8 @@ func Report(r *scrub.TargetReport) status.TargetReport {
 		Resources: []status.ResourceReport{},
 	}
 
-	indexByTable := map[string]int{} // into report.Resources
+	indexByTable := map[string]int{}      // into report.Resources
+	attempts := map[verdict.Finding]int{} // into resource.Findings
 	for _, f := range r.Findings {
 		i, ok := indexByTable[f.Table]
 		if !ok {
@@ -61,7 +65,7 @@ func Report(r *scrub.TargetReport) status.TargetReport {
 		if f.Removed {
 			resource.Removed++
 		}
-		resource.Findings = append(resource.Findings, verdict.Finding{
+		finding := verdict.Finding{
 			Key:     f.IP.String(),
 			Path:    f.Text,
 			Entries: 1,
@@ -71,7 +75,16 @@ func Report(r *scrub.TargetReport) status.TargetReport {
 			Message: f.Message,
 			Since:   f.Since,
 			Removed: f.Removed,
-		})
+		}
+		if r.Target == backend.TargetName && f.Connection != nil && f.Connection.Opening {
+			finding.Path = "unanswered tcp connects"
+			if j, ok := attempts[finding]; ok {
+				resource.Findings[j].Entries++
+				continue
+			}
+			attempts[finding] = len(resource.Findings)
+		}
+		resource.Findings = append(resource.Findings, finding)
 	}
 	report.CountFindings()
 

@@ -167,7 +167,7 @@ func (v *View) checkBackends(
 			"only a running agent can tell whether they hang, so look at its status page", withdrawn[0].Backend))
 	}
 	result.AddMessage(v1alpha1.OK, fmt.Sprintf("checked the backends of forwarded connections, of which this node has %d; "+
-		"that leaves out TCP connections that are still being opened or are closing, so a client that keeps retrying can still be stuck", total))
+		"that leaves out TCP connections that are half open or closing", total))
 	return result, slices.DeleteFunc(forwardings, func(f verdict.Forwarding) bool { return !unused[f.Backend.Addr()] }), nil
 }
 

@@ -34,7 +34,8 @@ const (
 
 // Table is the part of conntrack.Table that a Collector uses.
 type Table interface {
-	// ReadDNAT visits the connections that DNAT sent to an IP in filter. It must skip TCP connections that are not established.
+	// ReadDNAT visits the connections that DNAT sent to an IP in filter. Of the TCP connections, it must visit only those
+	// that are established or opening.
 	ReadDNAT(ctx context.Context, filter *dataplane.IPFilter, visit func(e dataplane.Entry, protocol uint8, port uint16)) error
 	Remove(context.Context, []dataplane.Entry) []dataplane.Outcome
 	// CheckResets returns OK without a message, unless something keeps some or all clients from being reset.
@@ -308,7 +309,8 @@ func (c *Collector) remove(ctx context.Context, findings []scrub.Finding) {
 		return
 	}
 
-	scrub.LogRemovals(c.Log, TargetName, stale)
+	// An attempt to connect holds no state, and thousands of them would rotate the log. The report sums them up.
+	scrub.LogRemovals(c.Log, TargetName, slices.DeleteFunc(slices.Clone(stale), func(f *scrub.Finding) bool { return f.Connection.Opening }))
 	outcomes := c.Table.Remove(context.WithoutCancel(ctx), entries) // so that every outcome is known
 	for i, outcome := range outcomes {
 		stale[i].Removed = outcome.Result == dataplane.Removed

@@ -40,6 +40,8 @@ type flow struct {
 	port       backend.Port
 	started    time.Time
 	hangsSince time.Time // zero while the backend answers
+	isWaiting  bool      // the client has unacknowledged data, but does not send it again
+	isOpening  bool      // the client has sent one SYN, and has had no answer
 }
 
 // fixture runs a Collector on a fake table and API server. Tests hold mu except while they wait.
@@ -137,8 +139,9 @@ func (f *fixture) ReadDNAT(_ context.Context, filter *dataplane.IPFilter, visit 
 
 func (f *fixture) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	defer f.lock()()
-	if logged := len(f.logs.TakeAll()); logged < len(entries) {
-		f.t.Errorf("%d connections are removed, but only %d were logged first", len(entries), logged)
+	opened := slices.DeleteFunc(slices.Clone(entries), func(e dataplane.Entry) bool { return e.Connection.Opening })
+	if logged := len(f.logs.TakeAll()); logged != len(opened) {
+		f.t.Errorf("%d established connections are removed, but %d were logged first", len(opened), logged)
 	}
 	if f.removeErr != nil {
 		return dataplane.FailAll(len(entries), f.removeErr)

@@ -11,7 +11,7 @@
 // The first misses a backend that left while conntrack was unreadable for five minutes. For the second, a backend is an IP and a port. A
 // client that has hung for long retransmits only every two minutes, so its reset can take that long.
 //
-// Of the TCP connections, only established ones are removed, which resets the client when it next sends. A connection that
-// is still being opened, or is already closing, keeps its entry. UDP has no such states, so all of its flows count.
+// Removing an established TCP connection resets the client when it next sends. Removing an attempt to connect resets nobody, and
+// lets the client's next SYN reach another backend. A connection in any other state keeps its entry, and all UDP flows count.
 // [Table.ReadDNAT] applies this rule, because only the table sees a connection's state.
 package backend

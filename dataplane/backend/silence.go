@@ -106,7 +106,7 @@ func (o *observation) isOutdated(index *Index, now time.Time) bool {
 	return len(o.connected) > 0 && age >= min(200*o.took, time.Minute)
 }
 
-// add observes an established TCP connection to the given port, and reports whether it is to be removed.
+// add observes a TCP connection to the given port, and reports whether it is to be removed.
 func (o *observation) add(e *dataplane.Entry, port uint16) (isStale bool) {
 	address := netip.AddrPortFrom(e.IP, port)
 	backend, known := o.backends[address]
@@ -121,6 +121,9 @@ func (o *observation) add(e *dataplane.Entry, port uint16) (isStale bool) {
 	s := o.previous[string(e.Key)]
 	if packets := e.Connection.Packets; packets != nil {
 		s = s.extend(*packets, time.Now())
+	}
+	if e.Connection.Opening { // unlike data, a SYN cannot be waiting for a closed window
+		s.resentBy = s.since
 	}
 	decision := decideSilence(e.Connection, s, backend, o.readAt, o.gracePeriod)
 	if decision.Verdict != verdict.Keep && len(o.silences) < maxSilences {

@@ -32,7 +32,10 @@ func (f *fixture) hang() {
 }
 
 func (c flow) connection() *dataplane.Connection {
-	connection := &dataplane.Connection{Started: c.started, Packets: &dataplane.PacketCounts{}}
+	connection := &dataplane.Connection{Started: c.started, Unacknowledged: c.isWaiting, Packets: &dataplane.PacketCounts{}}
+	if c.isOpening {
+		connection.Opening, connection.Unacknowledged, connection.Packets.Client = true, true, 1
+	}
 	if !c.hangsSince.IsZero() {
 		connection.Unacknowledged, connection.Packets.Client = true, uint64(time.Since(c.hangsSince)/(5*time.Second))
 		connection.Packets.ClientBytes = 100 * connection.Packets.Client
@@ -118,6 +121,53 @@ func TestResetFollowsWithdrawalBy20Seconds(t *testing.T) {
 			f.t.Errorf("got %d lookups, although the backend has not left", f.gets)
 		}
 	})
+}
+
+// TestUnansweredConnect has a client whose next SYN is a minute away, as after it has repeated it six times.
+func TestUnansweredConnect(t *testing.T) {
+	for name, test := range map[string]struct {
+		change func(*fixture)
+		left   int
+	}{
+		"serves":           {func(*fixture) {}, 1},
+		"does not serve":   {func(f *fixture) { f.publish("a", "web", unready, spare) }, 0},
+		"the only backend": {func(f *fixture) { f.publish("a", "web", unready) }, 1},
+		"deleted":          {func(f *fixture) { f.unlist("a"); delete(f.pods, "web") }, 0},
+		"answers in time": {func(f *fixture) {
+			f.publish("a", "web", unready, spare)
+			f.wait(5 * time.Second)
+			f.setOpening(false)
+		}, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runService(t, true, func(f *fixture) {
+				f.setOpening(true)
+				test.change(f)
+				f.expectFlows(9*time.Second, 1)
+				f.expectFlows(3*time.Second, test.left)
+				f.expectFlows(time.Hour, test.left)
+			})
+		})
+	}
+}
+
+// TestOnlyASYNCountsAsSentAgain has an established connection whose client is waiting for a closed window.
+func TestOnlyASYNCountsAsSentAgain(t *testing.T) {
+	runService(t, true, func(f *fixture) {
+		for id, c := range f.flows {
+			c.isWaiting = true
+			f.flows[id] = c
+		}
+		f.publish("a", "web", unready, spare)
+		f.expectFlows(time.Hour, 1)
+	})
+}
+
+func (f *fixture) setOpening(isOpening bool) {
+	for id, c := range f.flows {
+		c.isOpening = isOpening
+		f.flows[id] = c
+	}
 }
 
 // TestIdleClientSendsLater has a backend on the host network, whose IP stays in another Service.

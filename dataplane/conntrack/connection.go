@@ -22,26 +22,33 @@ const (
 	statusSeenReply = 1 << 1 // enum ip_conntrack_status
 	statusOffload   = 1 << 14
 
-	tcpEstablished        = 3    // enum tcp_conntrack
+	tcpSynSent            = 1 // enum tcp_conntrack
+	tcpEstablished        = 3
 	tcpFlagBeLiberal      = 0x08 // IP_CT_TCP_FLAG_*
 	tcpFlagUnacknowledged = 0x10
 )
 
-// isOpenDNAT reports whether DNAT changed the flow's destination and, for TCP, whether the connection is established. It
-// compares the tuples, because an entry that was inserted through netlink has no NAT status.
+// isOpenDNAT reports whether DNAT changed the flow's destination and, for TCP, whether the connection is established or
+// its SYN is unanswered. It compares the tuples, because an entry that was inserted through netlink has no NAT status.
 func (f *flow) isOpenDNAT() bool {
 	unchanged := bytes.Equal(f.reply.source, f.original.destination) && bytes.Equal(f.reply.sourcePort, f.original.destinationPort)
 	if unchanged || f.reply.sourcePort == nil {
 		return false
 	}
 	// The kernel omits the TCP state while a connection is in a flowtable, which takes only established ones.
-	return f.original.protocol != protocolTCP || f.hasStatus(statusOffload) || bytes.Equal(f.tcpAttr(ctaTCPState), []byte{tcpEstablished})
+	return f.original.protocol != protocolTCP || f.hasStatus(statusOffload) || f.hasTCPState(tcpEstablished) || f.hasTCPState(tcpSynSent)
+}
+
+func (f *flow) hasTCPState(state byte) bool {
+	return bytes.Equal(f.tcpAttr(ctaTCPState), []byte{state})
 }
 
 func (f *flow) connection() *dataplane.Connection {
 	c := &dataplane.Connection{TCP: f.original.protocol == protocolTCP, Started: f.started, Packets: f.packets(), Bypassed: f.hasStatus(statusOffload)}
 	flags := f.tcpAttr(ctaTCPFlagsOriginal)
 	switch {
+	case f.hasTCPState(tcpSynSent):
+		c.Opening, c.Unacknowledged = true, true
 	case len(flags) == 0:
 	case !f.hasStatus(statusSeenReply):
 		// Conntrack has picked the connection up in the middle, as after a removal. A retransmission does not set the flag then.

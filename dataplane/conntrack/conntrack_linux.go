@@ -48,7 +48,7 @@ func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 }
 
 // ReadDNAT is like Read for the connections that DNAT sent to an IP that matches filter. It also passes the IANA protocol
-// number and the port that they were sent to, and skips TCP connections that are not established.
+// number and the port that they were sent to, and skips TCP connections unless they are established or their SYN is unanswered.
 func (t *Table) ReadDNAT(ctx context.Context, filter *dataplane.IPFilter, visit func(e dataplane.Entry, protocol uint8, port uint16)) error {
 	return t.dump(ctx, filter, func(f flow, family byte, attributes []byte) {
 		if ip, _ := netip.AddrFromSlice(f.reply.source); filter.Has(ip) && f.isOpenDNAT() {

@@ -84,7 +84,7 @@ func TestParseFlow(t *testing.T) {
 	})
 }
 
-// TestConnection has the attributes with which Linux dumps an established connection through a Service.
+// TestConnection has the attributes with which Linux dumps a connection through a Service.
 func TestConnection(t *testing.T) {
 	const flagsOriginal, flagsReply = 4, 5 // CTA_PROTOINFO_TCP_FLAGS_*
 	tcp := func(original, reply byte) []byte {
@@ -105,8 +105,12 @@ func TestConnection(t *testing.T) {
 		"the client waits":          {0x1ae, tcp(0x33, 0x23), dataplane.Connection{Unacknowledged: true}},
 		"the server waits":          {0x1ae, tcp(0x23, 0x33), dataplane.Connection{}},
 		"picked up, with no answer": {0x1a8, tcp(0x0a, 0x0a), dataplane.Connection{Unacknowledged: true}},
-		"in a flowtable":            {0x41ae, nil, dataplane.Connection{Bypassed: true}},
-		"was in a flowtable":        {0x1ae, tcp(0x3b, 0x2b), dataplane.Connection{Unacknowledged: true, Bypassed: true}},
+		"connecting": {
+			0x1a8, testutil.NestedAttr(ctaProtoInfo, testutil.NestedAttr(ctaProtoInfoTCP, testutil.Attr(ctaTCPState, tcpSynSent))),
+			dataplane.Connection{Unacknowledged: true, Opening: true},
+		},
+		"in a flowtable":     {0x41ae, nil, dataplane.Connection{Bypassed: true}},
+		"was in a flowtable": {0x1ae, tcp(0x3b, 0x2b), dataplane.Connection{Unacknowledged: true, Bypassed: true}},
 		"counted": {
 			0x1ae, slices.Concat(tcp(0x23, 0x23), counter(ctaCountersOrig, 11, 588), counter(ctaCountersReply, 10, 536)),
 			dataplane.Connection{Packets: &dataplane.PacketCounts{Client: 11, Server: 10, ClientBytes: 368}},

@@ -230,10 +230,17 @@ func TestPlanFindsDeadBackends(t *testing.T) {
 			}
 			framework.Equal(t, n.listEntries(&conntrack.Table{}), mustStay)
 
-			// The plan skips a connection that is still being opened, so its all-clear must say that.
+			// A client that keeps trying to connect is stuck too.
 			n.addConnectionInState("SYN_SENT", client.ip, service, dead.ip)
+			for _, command := range printedCommands(0) {
+				n.runCommand(nil, "sh", "-c", command)
+			}
+			framework.Equal(t, n.listEntries(&conntrack.Table{}), mustStay)
+
+			// The plan skips a connection that is closing, so its all-clear must say that.
+			n.addConnectionInState("FIN_WAIT", client.ip, service, dead.ip)
 			framework.Equal(t, printedCommands(0), nil)
-			if plan := n.runPlan(0); !strings.Contains(plan, "still being opened") {
+			if plan := n.runPlan(0); !strings.Contains(plan, "closing") {
 				t.Errorf("the plan does not say what it has skipped:\n%s", plan)
 			}
 			if plan, unready := n.runPlan(0), netip.AddrPortFrom(listed, 80).String(); !strings.Contains(plan, unready) {

@@ -11,10 +11,12 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // TestUnresponsiveBackends has backends whose pods still exist, but do not serve. Only the clients of those that have stopped
-// answering may be reset, and only if their Service has another backend.
+// answering may be reset, and only if their Service has another backend. An attempt to connect to such a backend moves on.
 func TestUnresponsiveBackends(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -59,6 +61,22 @@ func TestUnresponsiveBackends(t *testing.T) {
 		iptables("-I FORWARD -d %s -j DROP", b.ip)
 	}
 	iptables("-I FORWARD -d %s -j REJECT --reject-with icmp-host-unreachable", unreachable.ip) // as when ARP fails
+	// The last rule for the Service still leads to the unreachable backend, whose errors would end an attempt.
+	iptables("-t nat -I PREROUTING -d "+serviceIP.String()+" -p tcp -j DNAT --to-destination %s", dark.ip)
+	connected := make(chan error, 1)
+	go func() {
+		conn, err := dialInNamespace(client.netns, &net.Dialer{}, "tcp", netip.AddrPortFrom(serviceIP, echoPort).String())
+		if err == nil {
+			err = errors.Join(roundTrip(conn), conn.Close())
+		}
+		connected <- err
+	}()
+	apiserver.Eventually(t, "the attempt has an entry", func() error {
+		if entries := n.runCommand(nil, "conntrack", "-L", "-p", "tcp", "--state", "SYN_SENT"); !strings.Contains(entries, dark.ip.String()) {
+			return fmt.Errorf("got the entries %q", entries)
+		}
+		return nil
+	})
 	// A connection that loses its entry now goes to a live backend, which does not know it.
 	iptables("-t nat -I PREROUTING -d "+serviceIP.String()+" -p tcp -j DNAT --to-destination %s", overloaded.ip)
 	for _, b := range []backend{only, dark, unreachable} {
@@ -72,6 +90,9 @@ func TestUnresponsiveBackends(t *testing.T) {
 			t.Errorf("the client of %s got %v, want a reset", b.ip, err)
 		}
 		a.waitForReason(b.ip, "BackendUnresponsive")
+	}
+	if err := <-connected; err != nil {
+		t.Errorf("the attempt that began on %s has failed: %v", dark.ip, err)
 	}
 	a.waitForReason(only.ip, "NoOtherBackend")
 	for _, b := range []backend{only, overloaded, idle} {

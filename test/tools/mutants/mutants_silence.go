@@ -24,6 +24,7 @@ var silenceMutants = []mutant{
 
 	{"unresponsive: the client has unacknowledged data", backends, "TestDecideSilence", silenceFile, "case !c.Unacknowledged && !c.Bypassed:", "case false:"},
 	{"unresponsive: the client has sent again", backends, "TestDecideSilence", silenceFile, "case s.resentBy.IsZero():", "case false:"},
+	{"unresponsive: only a SYN counts as sent again", backends, "TestOnlyASYNCountsAsSentAgain", silenceFile, "if e.Connection.Opening {", "if true {"},
 	{"unresponsive: a bare header is no data", backends, "TestDecideSilence", silenceFile, "size != segments*header && ", ""},
 	{"unresponsive: timestamps are no data", backends, "TestDecideSilence", silenceFile, " && size != segments*headerWithTimestamps", ""},
 	{"unresponsive: the backend has sent nothing", backends, "TestDecideSilence", silenceFile, " packets.Server != s.packets.Server,", ""},
