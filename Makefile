@@ -113,7 +113,8 @@ demo: build controlplane ## Run five agents against a local API server (ARGS=--k
 
 # "go list -export" compiles the tests without running them, so that no test competes with the compiler. go test starts
 # packages in the order of its arguments. Many tests wait for a server or a grace period, so four packages must run at once to
-# keep two cores busy. gotestsum would take TEST_DIRECTORY for another package.
+# keep two cores busy. Each of their processes gets a quarter of the cores, because idle threads would waste a fifth of the time
+# on waking each other. gotestsum would take TEST_DIRECTORY for another package.
 test: ## Run the tests that need only Linux, Go, git and make (ARGS is passed to go test)
 	@test/tools/preflight.sh linux go
 	@test/tools/controlplane/build.sh >/dev/null
@@ -122,7 +123,7 @@ test: ## Run the tests that need only Linux, Go, git and make (ARGS is passed to
 	@go list -export -test ./... >/dev/null
 	@echo "Running the unit tests, the simulations, and the tests against a real API server. For the other tests, see make help." >&2
 	@echo "Each package appears when it finishes, and the slowest take a few minutes." >&2
-	@$(TEST_ENV) TEST_DIRECTORY= "$$(test/tools/tool.sh gotestsum)" --format=$(if $(filter -v,$(ARGS)),standard-verbose,pkgname) \
+	@$(TEST_ENV) GOMAXPROCS=$${GOMAXPROCS:-$$((($$(nproc) + 3) / 4))} TEST_DIRECTORY= "$$(test/tools/tool.sh gotestsum)" --format=$(if $(filter -v,$(ARGS)),standard-verbose,pkgname) \
 		--format-hide-empty-pkg --hide-summary=skipped -- -p 4 $(TEST_FLAGS) $(LONGEST_PACKAGES) ./...
 
 test-all: test test-race test-kernel test-chart test-alerts test-browser ## Run "make test" and the next five targets (requires root; installs packages)

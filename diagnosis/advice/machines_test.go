@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -191,6 +192,14 @@ func TestEveryRuleSparesTheControlPlane(t *testing.T) {
 	}
 }
 
+// checkedStep has all that the assertions of checkEveryRule depend on.
+type checkedStep struct {
+	text                                           string
+	hasArgs, onlyUntaints, mustStayOn, mustAskEtcd bool
+}
+
+var checkedSteps sync.Map
+
 // checkEveryRule gives a rule that does not apply the worst step instead, so that the result holds whatever its conditions are.
 func checkEveryRule(t *testing.T, n stuck.Node, mustStayOn, mustAskEtcd bool) {
 	f := newFacts(&scan.Node{Node: n}, Cluster{Complete: true})
@@ -199,6 +208,11 @@ func checkEveryRule(t *testing.T, n stuck.Node, mustStayOn, mustAskEtcd bool) {
 		step := firstStep([]rule{{func(f *facts) *stuck.Step { return cmp.Or(r.step(f), worst) }, r.requirement}}, f)
 		text := step.Instruction + " " + step.Expect
 		onlyUntaints := step.Action == stuck.Untaint
+		// Thousands of states share a few steps, and the regular expressions are slow.
+		key := checkedStep{text: text, hasArgs: len(step.Args) > 0, onlyUntaints: onlyUntaints, mustStayOn: mustStayOn, mustAskEtcd: mustAskEtcd}
+		if _, isChecked := checkedSteps.LoadOrStore(key, true); isChecked {
+			continue
+		}
 		if mustStayOn && (stopsNode.MatchString(text) || (len(step.Args) > 0 && !onlyUntaints)) {
 			t.Errorf("rule %d can stop a machine that the control plane needs: %s %q", i, text, step.Args)
 		}

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -19,8 +18,7 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// installCRD applies the output of "unstale crd" to the shared server. It deletes the SweepReport when the test ends.
-// The calling test must not be parallel, because the SweepReport has a fixed name.
+// installCRD applies the output of "unstale crd" to an emptyServer, because the SweepReport has a fixed name.
 func installCRD(t *testing.T) *apiserver.Server {
 	t.Helper()
 	r := runCLI(t, "crd").expect(t, exitOK)
@@ -29,16 +27,10 @@ func installCRD(t *testing.T) *apiserver.Server {
 		t.Fatalf("got the following output, want three YAML documents:\n%s", r.stdout)
 	}
 
-	server := apiserver.Shared(t)
+	server := emptyServer(t)
 	installOnce(t, server, documents[0])
 	installOnce(t, server, documents[1])
 	server.Apply(t, "", documents[2])
-	t.Cleanup(func() {
-		reports := server.Dynamic().Resource(v1alpha1.SweepReports)
-		if err := reports.Delete(context.Background(), "unstale", metav1.DeleteOptions{}); err != nil {
-			t.Error(err)
-		}
-	})
 	return server
 }
 

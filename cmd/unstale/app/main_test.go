@@ -59,7 +59,7 @@ func TestMain(m *testing.M) {
 	}
 	// Each sweep sleeps through a grace period, so run more tests at once than a small machine has cores. The command
 	// line can override this default.
-	if err := flag.Set("test.parallel", "6"); err != nil {
+	if err := flag.Set("test.parallel", "8"); err != nil {
 		panic(err)
 	}
 	os.Exit(apiserver.Run(m))
@@ -191,25 +191,35 @@ func expectGolden(t *testing.T, name, got string) {
 	framework.AssertGolden(t, filepath.Join("testdata", name), got)
 }
 
-// installedCRDs has the manifests that installOnce has installed on the shared server as keys.
+// installedCRDs has an installedCRD as a key for each manifest that installOnce has installed.
 var installedCRDs sync.Map
+
+type installedCRD struct {
+	server   *apiserver.Server
+	manifest string
+}
 
 func installOnce(t *testing.T, server *apiserver.Server, manifest string) {
 	t.Helper()
-	if _, ok := installedCRDs.Load(manifest); !ok {
+	if _, ok := installedCRDs.Load(installedCRD{server, manifest}); !ok {
 		server.Install(t, manifest)
-		installedCRDs.Store(manifest, true)
+		installedCRDs.Store(installedCRD{server, manifest}, true)
 	}
 }
 
-// emptyServer returns the shared API server for a test that must run alone, such as one that looks at the whole cluster. It
-// deletes all CRDs, and the built-in objects that tests leave for a scan to find, now and when the test ends. The test must not
-// be parallel.
+// emptyServer marks the test as parallel, and returns an API server that no other test uses meanwhile. It is for a test that looks
+// at the whole cluster, or that would disturb others. When the test ends, emptyServer deletes all CRDs, and the built-in objects
+// that tests leave for a scan to find.
 func emptyServer(t *testing.T) *apiserver.Server {
 	t.Helper()
-	server := apiserver.Shared(t)
-	empty := func() {
-		installedCRDs.Clear()
+	t.Parallel()
+	server := apiserver.Borrow(t)
+	t.Cleanup(func() {
+		for key := range installedCRDs.Range {
+			if key.(installedCRD).server == server {
+				installedCRDs.Delete(key)
+			}
+		}
 		crds, err := server.Dynamic().Resource(apiserver.CRDs).List(context.Background(), metav1.ListOptions{})
 		if err != nil {
 			t.Fatal(err)
@@ -235,9 +245,7 @@ func emptyServer(t *testing.T) *apiserver.Server {
 		} {
 			deleteAll(t, server, resource)
 		}
-	}
-	empty()
-	t.Cleanup(empty)
+	})
 	return server
 }
 

@@ -18,11 +18,9 @@ type recoveryFixture struct {
 	since       time.Time // when both Nodes got their Ready condition, an hour ago
 }
 
-// newRecoveryFixture installs the SweepReport and creates both Nodes on the shared API server. The test must not be
-// parallel, because node recovery lists all Nodes.
+// newRecoveryFixture installs the SweepReport and creates both Nodes on an emptyServer, because node recovery lists all Nodes.
 func newRecoveryFixture(t *testing.T) *recoveryFixture {
 	t.Helper()
-	emptyServer(t)
 	f := &recoveryFixture{
 		fixture:     &fixture{T: t, server: installCRD(t)},
 		readyNode:   apiserver.Unique("ready"),

@@ -364,7 +364,7 @@ func TestScanReportsEntriesOfMisconfiguredTarget(t *testing.T) {
 }
 
 // addUnavailableAPIs registers aggregated APIs without a server, such as "v1.metrics.k8s.io", until the test ends. They affect
-// every scan, so the test must not be parallel.
+// every scan, so the test needs an emptyServer.
 func addUnavailableAPIs(t *testing.T, server *apiserver.Server, names ...string) {
 	t.Helper()
 	client, err := kube.NewClient(server.Config(), "test")

@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"sync"
 	"testing"
 
 	"k8s.io/apimachinery/pkg/util/version"
@@ -225,63 +224,3 @@ func (s *Server) Config() *rest.Config { return rest.CopyConfig(s.config) }
 // Dynamic returns a client with administrator access. Its requests time out after framework.Timeout, so longer
 // watches need a client built from Config.
 func (s *Server) Dynamic() dynamic.Interface { return s.dynamic }
-
-// shared holds the server that Shared returns.
-var shared struct {
-	sync.Mutex
-	inRun  bool // Run is active, and will stop the server
-	server *Server
-	err    error // from Launch, which is not retried
-}
-
-// Run runs the tests of a package with extended deadlines (see framework.ExtendDeadlines), and then stops the shared
-// server if it was started. It returns the status for os.Exit in TestMain. If a test panics, the server is killed on
-// Linux and leaked on other platforms.
-func Run(m *testing.M) int {
-	framework.ExtendDeadlines()
-	framework.IgnoreUserCluster()
-	shared.Lock()
-	shared.inRun = true
-	shared.Unlock()
-	code := m.Run()
-
-	shared.Lock()
-	defer shared.Unlock()
-	shared.inRun = false
-	if shared.server == nil {
-		return code
-	}
-	err := shared.server.Close()
-	shared.server = nil
-	if err != nil {
-		fmt.Println("FAIL:", err)
-		return max(code, 1) // fail even if all tests have passed
-	}
-	return code
-}
-
-// Shared returns the server that the tests of a package share, and starts it on first use. TestMain must call Run.
-func Shared(t testing.TB) *Server {
-	t.Helper()
-	framework.SkipIfShort(t, "requires an API server")
-	shared.Lock()
-	defer shared.Unlock()
-	if !shared.inRun {
-		t.Fatal("Shared requires func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }")
-	}
-
-	// Only the first call launches the server. If that fails, all later calls report the same error.
-	if shared.server == nil && shared.err == nil {
-		shared.server, shared.err = Launch()
-	}
-	if shared.err != nil {
-		t.Fatal(shared.err)
-	}
-
-	select {
-	case <-shared.server.process.exited:
-		t.Fatalf("the shared control plane has exited; log:\n%s", shared.server.process.logTail())
-	default:
-	}
-	return shared.server
-}
