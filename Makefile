@@ -161,13 +161,13 @@ test-advice: controlplane ## Follow the steps of "unstale why" with a real contr
 	components=$$(test/tools/components.sh "$${version#Kubernetes }"); \
 	PATH="$$components:$$PATH" go test -tags=grpcnotrace,advice ./test/integration/advice $(TEST_FLAGS)
 
-test-compat: ## Test the chart, its admission policies and a cleanup on Kubernetes 1.30, 1.34 and the newest supported one
+test-compat: ## Test the chart, its admission policies and a cleanup with Helm 3, on Kubernetes 1.30, 1.34 and the newest supported one
 	@test/tools/preflight.sh go
-	@test/tools/tool.sh helm >/dev/null
+	@test/tools/tool.sh helm3 >/dev/null
 	@for version in $(COMPAT_VERSIONS); do \
 		echo "Testing on Kubernetes $$version." >&2; \
 		export K8S=$$version; test/tools/controlplane/build.sh >/dev/null || exit; \
-		$(TEST_ENV) go test -run '^(TestInstall|TestStolenToken|TestPoliciesAtScale|TestAgentsWork|TestPruner|TestReportOnlyTarget)$$' $(TEST_TAGS) $(TEST_FLAGS) ./test/integration/chart || exit; done
+		$(TEST_ENV) UNSTALE_HELM=helm3 go test -run '^(TestInstall|TestStolenToken|TestPoliciesAtScale|TestAgentsWork|TestPruner|TestReportOnlyTarget)$$' $(TEST_TAGS) $(TEST_FLAGS) ./test/integration/chart || exit; done
 
 test-dockerfile: ## Build the Dockerfile with buildah and run the image's binary (requires root)
 	@test/tools/preflight.sh go root buildah

@@ -20,6 +20,7 @@ metadata:
 spec:
   scopeSelector:
     matchExpressions: [{scopeName: PriorityClass, operator: In, values: ["system-node-critical"]}]
+
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: v1
@@ -31,6 +32,7 @@ metadata:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
+
 ---
 # Source: unstale/templates/secret.yaml
 # This ServiceAccount has no permissions. It exists so that Kubernetes populates the Secret.
@@ -44,6 +46,7 @@ metadata:
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
 automountServiceAccountToken: false
+
 ---
 # Source: unstale/templates/secret.yaml
 apiVersion: v1
@@ -57,6 +60,7 @@ metadata:
     app.kubernetes.io/version: dev
   annotations: {kubernetes.io/service-account.name: "unstale-gossip"}
 type: kubernetes.io/service-account-token
+
 ---
 # Source: unstale/templates/configmap.yaml
 apiVersion: v1
@@ -83,6 +87,7 @@ data:
     - kured
     - nri-plugins
     report: {}
+
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -100,6 +105,7 @@ rules:
 - {apiGroups: [""], resources: [events], verbs: [create]}
 - {apiGroups: [unstale.dev], resources: [sweepreports], resourceNames: ["unstale"], verbs: [get]}
 - {apiGroups: [unstale.dev], resources: [sweepreports/status], resourceNames: ["unstale"], verbs: [patch]}
+
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -125,6 +131,7 @@ rules:
 - {apiGroups: ["config.nri"], resources: ["balloonspolicies"], verbs: [list]}
 # nri-template-of-node
 - {apiGroups: ["config.nri"], resources: ["templatepolicies"], verbs: [list]}
+
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -138,6 +145,7 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "unstale"}
 subjects:
 - {kind: ServiceAccount, name: "unstale", namespace: "unstale"}
+
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -151,6 +159,7 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "unstale-targets"}
 subjects:
 - {kind: ServiceAccount, name: "unstale", namespace: "unstale"}
+
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -165,6 +174,7 @@ metadata:
 rules:
 # kured-lock
 - {apiGroups: ["apps"], resources: ["daemonsets"], resourceNames: ["kured"], verbs: [get]}
+
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -178,6 +188,7 @@ metadata:
     app.kubernetes.io/version: dev
 rules:
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list]}
+
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -192,6 +203,7 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "unstale-targets"}
 subjects:
 - {kind: ServiceAccount, name: "unstale", namespace: "unstale"}
+
 ---
 # Source: unstale/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -206,6 +218,7 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "unstale"}
 subjects:
 - {kind: ServiceAccount, name: "unstale", namespace: "unstale"}
+
 ---
 # Source: unstale/templates/service.yaml
 apiVersion: v1
@@ -228,6 +241,7 @@ spec:
     app.kubernetes.io/instance: "unstale"
   ports:
   - {name: gossip, port: 7947, protocol: TCP}
+
 ---
 # Source: unstale/templates/daemonset.yaml
 apiVersion: apps/v1
@@ -338,6 +352,7 @@ spec:
           secretName: "unstale-gossip"
           defaultMode: 0400
           items: [{key: token, path: gossip.key}]
+
 ---
 # Source: unstale/templates/flowcontrol.yaml
 apiVersion: flowcontrol.apiserver.k8s.io/v1
@@ -361,6 +376,7 @@ spec:
     - {verbs: ["*"], apiGroups: ["*"], resources: ["*"], clusterScope: true, namespaces: ["*"]}
     nonResourceRules: # API discovery
     - {verbs: ["*"], nonResourceURLs: ["*"]}
+
 ---
 # Source: unstale/templates/flowcontrol.yaml
 apiVersion: flowcontrol.apiserver.k8s.io/v1
@@ -380,6 +396,7 @@ spec:
     limitResponse:
       type: Queue
       queuing: {queues: 16, handSize: 4, queueLengthLimit: 100}
+
 ---
 # Source: unstale/templates/sweepreport.yaml
 apiVersion: unstale.dev/v1alpha1
@@ -392,6 +409,7 @@ metadata:
     app.kubernetes.io/version: dev
   annotations:
     unstale.dev/config: "configmap:unstale/unstale"
+
 ---
 # Source: unstale/templates/admissionpolicies/entries.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -490,6 +508,7 @@ spec:
       variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)
     message: "other fields in the object must not change"
     reason: Forbidden
+
 ---
 # Source: unstale/templates/admissionpolicies/entries.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -583,6 +602,7 @@ spec:
       variables.oldParent1.all(k, k in ["metadata"] || k in variables.newParent1)
     message: "other fields in the object must not change"
     reason: Forbidden
+
 ---
 # Source: unstale/templates/admissionpolicies/entries.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -681,6 +701,7 @@ spec:
       variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)
     message: "other fields in the object must not change"
     reason: Forbidden
+
 ---
 # Source: unstale/templates/admissionpolicies/entries.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -779,6 +800,7 @@ spec:
       variables.oldParent2.all(k, k in ["metadata","status"] || k in variables.newParent2)
     message: "other fields in the object must not change"
     reason: Forbidden
+
 ---
 # Source: unstale/templates/admissionpolicies/objects.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -817,6 +839,7 @@ spec:
       false
     message: the object does not match the namespace and label selector of any target
     reason: Forbidden
+
 ---
 # Source: unstale/templates/admissionpolicies/objects.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -855,6 +878,7 @@ spec:
       true
     message: the object does not match the namespace and label selector of any target
     reason: Forbidden
+
 ---
 # Source: unstale/templates/admissionpolicies/objects.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -893,6 +917,7 @@ spec:
       false
     message: the object does not match the namespace and label selector of any target
     reason: Forbidden
+
 ---
 # Source: unstale/templates/admissionpolicies/objects.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -931,6 +956,7 @@ spec:
       false
     message: the object does not match the namespace and label selector of any target
     reason: Forbidden
+
 ---
 # Source: unstale/templates/admissionpolicies/removals.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -973,6 +999,8 @@ spec:
   - expression: bytes("%s %s".format([dyn(object.metadata), dyn(object).?time.orValue("")])).size() <= 4096
     message: the metadata and the time of a Removal must not exceed 4 KiB
     reason: Forbidden
+
+
 ---
 # Source: unstale/templates/admissionpolicies/removals.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1002,6 +1030,7 @@ spec:
       oldObject.metadata.?labels[?"unstale.dev/report"].orValue("") == "unstale"
     message: the label unstale.dev/report must name the SweepReport of this release
     reason: Forbidden
+
 ---
 # Source: unstale/templates/admissionpolicies/sweepreport.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1046,6 +1075,7 @@ spec:
       object.?status.?recovery == oldObject.?status.?recovery
     message: only pruners may write status.recovery
     reason: Forbidden
+
 ---
 # Source: unstale/templates/admissionpolicies/entries.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1059,6 +1089,7 @@ metadata:
 spec:
   policyName: "unstale-entries-balloonspolicies.config.nri"
   validationActions: [Deny, Audit]
+
 ---
 # Source: unstale/templates/admissionpolicies/entries.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1072,6 +1103,7 @@ metadata:
 spec:
   policyName: "unstale-entries-daemonsets-metadata.apps"
   validationActions: [Deny, Audit]
+
 ---
 # Source: unstale/templates/admissionpolicies/entries.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1085,6 +1117,7 @@ metadata:
 spec:
   policyName: "unstale-entries-templatepolicies.config.nri"
   validationActions: [Deny, Audit]
+
 ---
 # Source: unstale/templates/admissionpolicies/entries.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1098,6 +1131,7 @@ metadata:
 spec:
   policyName: "unstale-entries-topologyawarepolicies.config.nri"
   validationActions: [Deny, Audit]
+
 ---
 # Source: unstale/templates/admissionpolicies/objects.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1111,6 +1145,7 @@ metadata:
 spec:
   policyName: "unstale-objects-balloonspolicies.config.nri"
   validationActions: [Deny, Audit]
+
 ---
 # Source: unstale/templates/admissionpolicies/objects.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1124,6 +1159,7 @@ metadata:
 spec:
   policyName: "unstale-objects-noderesourcetopologies.topology.node.k8s.io"
   validationActions: [Deny, Audit]
+
 ---
 # Source: unstale/templates/admissionpolicies/objects.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1137,6 +1173,7 @@ metadata:
 spec:
   policyName: "unstale-objects-templatepolicies.config.nri"
   validationActions: [Deny, Audit]
+
 ---
 # Source: unstale/templates/admissionpolicies/objects.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1150,6 +1187,7 @@ metadata:
 spec:
   policyName: "unstale-objects-topologyawarepolicies.config.nri"
   validationActions: [Deny, Audit]
+
 ---
 # Source: unstale/templates/admissionpolicies/removals.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1163,6 +1201,7 @@ metadata:
 spec:
   policyName: "unstale-removals-create"
   validationActions: [Deny, Audit]
+
 ---
 # Source: unstale/templates/admissionpolicies/removals.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1176,6 +1215,7 @@ metadata:
 spec:
   policyName: "unstale-removals-delete"
   validationActions: [Deny, Audit]
+
 ---
 # Source: unstale/templates/admissionpolicies/sweepreport.yaml
 apiVersion: admissionregistration.k8s.io/v1

@@ -2,11 +2,11 @@
 # Builds the tool pinned in test/tools/NAME/go.mod, caches it outside the checkout, and prints its path. If that directory
 # has the file ldflags, the tool is linked with those flags.
 #
-#   tool.sh actionlint|controllergen|envtest|gotestsum|helm|lint
+#   tool.sh actionlint|controllergen|envtest|gotestsum|helm|helm3|lint
 set -eu
 unset CDPATH
 cache=$("$(dirname "$0")/cache.sh")
-cd "$(dirname "$0")/${1:?usage: tool.sh actionlint|controllergen|envtest|gotestsum|helm|lint}"
+cd "$(dirname "$0")/${1:?usage: tool.sh actionlint|controllergen|envtest|gotestsum|helm|helm3|lint}"
 unset GOOS GOARCH # build for the host
 package=$(awk '$1 == "tool" { print $2; exit }' go.mod)
 name=${package##*/}

@@ -3,7 +3,9 @@ package chart
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -11,7 +13,7 @@ import (
 	"testing"
 )
 
-// Helm returns the path of the pinned Helm binary, which is built on first use.
+// Helm returns the path of the pinned Helm binary, which is built on first use. UNSTALE_HELM=helm3 selects Helm 3.
 func Helm(t testing.TB) string {
 	t.Helper()
 	path, err := findHelm()
@@ -28,7 +30,7 @@ var (
 		if err != nil {
 			return "", err
 		}
-		return output(filepath.Join(root, "test/tools/tool.sh"), "helm")
+		return output(filepath.Join(root, "test/tools/tool.sh"), cmp.Or(os.Getenv("UNSTALE_HELM"), "helm"))
 	})
 )
 
