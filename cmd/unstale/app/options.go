@@ -19,11 +19,12 @@ import (
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/liveness"
 )
 
-// cliQPS exceeds the agents' limit because a user is waiting: 32 concurrent lists with a round trip of 80 ms are 400
-// requests per second. API Priority and Fairness protects the server.
-const cliQPS = 500
+// cliQPS exceeds the agents' limit because a user is waiting. It lets a sweep confirm the largest batch within a second. Each command
+// also limits its concurrent requests.
+const cliQPS = liveness.MaxConfirmNames
 
 // globalOptions holds the flags of all commands. It uses clientcmd rather than k8s.io/cli-runtime, which would link
 // every built-in API group and kustomize into an agent that runs on every node.
