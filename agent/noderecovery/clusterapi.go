@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -69,7 +70,21 @@ type machine struct {
 		Initialization      struct {
 			InfrastructureProvisioned bool `json:"infrastructureProvisioned"`
 		} `json:"initialization"` // since v1beta2
+		Conditions []machineCondition `json:"conditions"`
+		V1Beta2    struct {
+			Conditions []machineCondition `json:"conditions"`
+		} `json:"v1beta2"` // in v1beta1
 	} `json:"status"`
+}
+
+type machineCondition struct {
+	Type   string `json:"type"`
+	Status string `json:"status"`
+}
+
+// isPaused is true during clusterctl move, which deletes the objects of running machines. Such a Machine confirms nothing.
+func (m *machine) isPaused() bool {
+	return slices.Contains(slices.Concat(m.Status.Conditions, m.Status.V1Beta2.Conditions), machineCondition{Type: "Paused", Status: "True"})
 }
 
 // infrastructureObject holds the fields that Cluster API's contract requires of every provider's machine object.
@@ -144,6 +159,9 @@ func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes
 	result := i.checkInfrastructureRef(getCtx, key, known, m.Metadata.DeletionTimestamp != nil)
 	if result.state != InfrastructureDeleted {
 		return result
+	}
+	if m.isPaused() {
+		return cannotConfirm("%s, but the Machine is paused, as it is during clusterctl move", result.message)
 	}
 	hadHost := known.existed || m.Status.NodeRef.Name != ""
 	return i.inventoryOf(ctx, resource, key.Namespace, allNodes).confirmDeletion(result, key, n, hadHost)
@@ -240,7 +258,7 @@ func (v *inventory) confirmDeletion(deleted machineStatus, key types.NamespacedN
 	case !hadHost && n.ProviderID == "":
 		doubt = errors.New("the Node has no providerID by which to search for it")
 	case !hadHost && !v.readySchemes.Has(providerScheme(n)):
-		doubt = fmt.Errorf("no Ready Node with the providerID scheme %q has a Machine, which is needed to verify the "+
+		doubt = fmt.Errorf("no Ready Node with the providerID scheme %q has a Machine that is not paused, which is needed to verify the "+
 			"management cluster and to learn the provider's kinds", providerScheme(n))
 	case v.missing != "":
 		doubt = fmt.Errorf("that of the Ready Node %s is missing too", v.missing)
@@ -279,7 +297,9 @@ func (i *infrastructure) checkListable(ctx context.Context, n *NodeView, allNode
 // list fills the inventory, and looks up the objects of the Ready Nodes. Other Nodes may rightly have lost theirs.
 func (v *inventory) list(ctx context.Context, client *kube.Client, machines kube.Ref, allNodes []NodeView) error {
 	refs := map[string]infrastructureRef{} // by the name of the Machine
+	isPaused := map[string]bool{}
 	err := kube.Each(ctx, client, machines, metav1.ListOptions{}, func(m *machine) error {
+		isPaused[m.Metadata.Name] = m.isPaused()
 		if ref, err := m.ref(); err == nil {
 			refs[m.Metadata.Name] = ref.withoutVersion()
 		}
@@ -300,7 +320,7 @@ func (v *inventory) list(ctx context.Context, client *kube.Client, machines kube
 			continue
 		}
 		ref, hasMachine := refs[key.Name]
-		if hasMachine {
+		if hasMachine && !isPaused[key.Name] {
 			v.readySchemes.Insert(providerScheme(n))
 		}
 		if !listed.Has(ref) && v.find(key, n) == "" {

@@ -102,6 +102,10 @@ func (f *capiFixture) applyMachineOfKind(crd apiserver.CRD, name, infrastructure
 	f.applyObject(machineCRD, name, fmt.Sprintf("spec: {infrastructureRef: %s}\nstatus: {nodeRef: {name: %s}, %s}", ref, node, state))
 }
 
+func (f *capiFixture) pause(machineName string) {
+	f.server.PatchStatus(f, machineCRD.GVR(), infraNamespace, machineName, `{"status": {"conditions": [{"type": "Paused", "status": "True"}]}}`)
+}
+
 // linkNode annotates a Node with the name of its Machine, gives it the provider ID x://NODE, and opts it in to recovery.
 func (f *capiFixture) linkNode(node, machineName string) {
 	f.Helper()
@@ -261,6 +265,38 @@ func TestClusterAPIConfirmation(t *testing.T) {
 			before: func(f *capiFixture) {
 				f.forceDelete(infraCRD, "i-dead")
 				f.applyObject(machineCRD, "m-typo", "spec: {infrastructureRef: {apiGroup: typo.example.com, kind: Typo, name: a}}")
+			},
+			want: actionApplied,
+		},
+		// clusterctl move pauses all Machines, and then deletes the objects of running hosts, the workers' first.
+		"paused": {
+			before: func(f *capiFixture) {
+				f.pause("m-dead")
+				f.forceDelete(infraCRD, "i-dead")
+			},
+			want:        "Refuse/Unconfirmed",
+			wantMessage: "is paused",
+		},
+		"paused in v1beta1": {
+			v1beta1: true,
+			before: func(f *capiFixture) {
+				f.server.PatchStatus(f, machineCRD.GVR(), infraNamespace, "m-dead", `{"status": {"v1beta2": {"conditions": [{"type": "Paused", "status": "True"}]}}}`)
+				f.forceDelete(infraCRD, "i-dead")
+			},
+			want: "Refuse/Unconfirmed",
+		},
+		"both deleted while the others are paused": {
+			before: func(f *capiFixture) {
+				f.pause("m-live")
+				f.destroyMachine()
+			},
+			want:        "Refuse/Unconfirmed",
+			wantMessage: "not paused",
+		},
+		"only another Machine is paused": {
+			before: func(f *capiFixture) {
+				f.pause("m-live")
+				f.forceDelete(infraCRD, "i-dead")
 			},
 			want: actionApplied,
 		},

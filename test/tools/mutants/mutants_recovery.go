@@ -86,4 +86,8 @@ var recoveryMutants = []mutant{
 		"agent/noderecovery/clusterapi.go", "known.uid != m.Metadata.UID || ", ""},
 	{"a Node is kept without a strict majority", recovery, "TestNodeModel",
 		"agent/noderecovery/counts.go", "2*c.ReadyMembers <= ready", "2*c.ReadyMembers < ready"},
+	{"a paused Machine confirms nothing", recovery, "TestClusterAPIConfirmation/paused",
+		"agent/noderecovery/clusterapi.go", "if m.isPaused() {", "if false {"},
+	{"a paused Machine verifies no management cluster", recovery, "TestClusterAPIConfirmation/both_deleted_while",
+		"agent/noderecovery/clusterapi.go", " && !isPaused[key.Name]", ""},
 }
