@@ -31,6 +31,8 @@ var (
 	errStatusConflict = errors.New("the object was created, but a controller has already written a new status")
 )
 
+var jobKind = schema.GroupKind{Group: "batch", Kind: "Job"}
+
 var generatedMetadata = []string{
 	"uid", "resourceVersion", "creationTimestamp", "generation", "managedFields", "selfLink",
 	"deletionTimestamp", "deletionGracePeriodSeconds",
@@ -52,7 +54,7 @@ func withoutGeneratedFields(obj *unstructured.Unstructured) *unstructured.Unstru
 			obj.SetAnnotations(nil) // an empty map would not compare equal to a missing one
 		}
 
-	case schema.GroupKind{Group: "batch", Kind: "Job"}:
+	case jobKind:
 		unstructured.RemoveNestedField(obj.Object, "status") // refers to pods that were deleted with the Job
 		if manualSelector, _, _ := unstructured.NestedBool(obj.Object, "spec", "manualSelector"); manualSelector {
 			break
@@ -73,13 +75,40 @@ func isIncomplete(c *restoration, obj *unstructured.Unstructured) bool {
 }
 
 func hasContent(obj, manifest *unstructured.Unstructured) bool {
-	return equality.Semantic.DeepEqual(withoutGeneratedFields(obj).Object, manifest.Object)
+	got, want := withoutGeneratedFields(obj), withoutGeneratedFields(manifest)
+	if isFinishedJob(manifest) {
+		keepFromRunning(got)
+	}
+	return equality.Semantic.DeepEqual(got.Object, want.Object)
+}
+
+// isFinishedJob also covers a Job whose result is decided, but whose pods are still terminating.
+func isFinishedJob(obj *unstructured.Unstructured) bool {
+	conditions, _, _ := unstructured.NestedSlice(obj.Object, "status", "conditions")
+	return obj.GroupVersionKind().GroupKind() == jobKind && slices.ContainsFunc(conditions, func(item any) bool {
+		condition, _ := item.(map[string]any)
+		kind, _ := condition["type"].(string)
+		return condition["status"] == "True" && slices.Contains([]string{"Complete", "Failed", "SuccessCriteriaMet", "FailureTarget"}, kind)
+	})
+}
+
+// keepFromRunning hides a Job from its controller, which would start it before its status is restored. Before 1.32, Kubernetes drops
+// managedBy, so the Job is also suspended.
+func keepFromRunning(job *unstructured.Unstructured) {
+	if spec, ok := job.Object["spec"].(map[string]any); ok {
+		spec["suspend"], spec["managedBy"] = true, "unstale.dev/finished"
+	}
 }
 
 // newManifest returns the object to create for the latest record.
 func (c *restoration) newManifest() *unstructured.Unstructured {
-	obj, _ := decodeObject(c.sources[0].Manifest) // the record was validated
-	return withoutGeneratedFields(obj)
+	saved, _ := decodeObject(c.sources[0].Manifest) // the record was validated
+	obj := withoutGeneratedFields(saved)
+	if isFinishedJob(saved) {
+		obj.Object["status"] = saved.Object["status"]
+		keepFromRunning(obj)
+	}
+	return obj
 }
 
 // planObject compares a deleted object with the cluster. It either sets c.Manifest, or marks the change as Unchanged.

@@ -268,6 +268,33 @@ spec: {template: {spec: {restartPolicy: Never, containers: [{name: collector, im
 	f.run("undo", file, "--yes").expect(t, exitOK, "1 unchanged")
 }
 
+// TestUndoDoesNotRunFinishedJob verifies that a finished Job is created in a form that no controller starts, and gets its result back.
+func TestUndoDoesNotRunFinishedJob(t *testing.T) {
+	const at = `"2026-07-01T12:00:00Z"`
+	for result, finished := range map[string]string{
+		"Complete": `"succeeded": 1, "completionTime": ` + at + `, "conditions": [{"type": "SuccessCriteriaMet", "status": "True"}, {"type": "Complete", "status": "True"}]`,
+		"Failed":   `"failed": 1, "conditions": [{"type": "FailureTarget", "status": "True"}, {"type": "Failed", "status": "True"}]`,
+	} {
+		t.Run(result, func(t *testing.T) {
+			f := newFixture(t)
+			jobs := schema.GroupVersionResource{Group: "batch", Version: "v1", Resource: "jobs"}
+			f.server.Apply(t, f.namespace, `{apiVersion: batch/v1, kind: Job, metadata: {name: gone-a},
+				spec: {template: {spec: {restartPolicy: Never, containers: [{name: format, image: none}]}}}}`)
+			f.server.PatchStatus(t, jobs, f.namespace, "gone-a", `{"status": {"startTime": `+at+`, `+finished+`}}`)
+			before := f.server.Get(t, jobs, f.namespace, "gone-a")
+			f.configure("objects: [{name: jobs, resource: {group: batch, version: v1, resource: jobs}, namespace: " + f.namespace + ", nodeName: {name: {}}, trusted: true}]")
+			file := f.sweepToFile()
+
+			f.run("undo", file, "--yes", "--create-objects").expect(t, exitOK, "1 restored")
+			framework.Equal(t, f.server.Get(t, jobs, f.namespace, "gone-a").Object["status"], before.Object["status"])
+			created := f.proxy.Matching("CREATE jobs.batch")
+			framework.Equal(t, len(created), 1)
+			framework.AssertNothingLost(t, []byte(`{"spec": {"suspend": true, "managedBy": "unstale.dev/finished"}}`), json.RawMessage(created[0].Body))
+			f.run("undo", file, "--yes").expect(t, exitOK, "1 unchanged")
+		})
+	}
+}
+
 // TestUndoRestoresStatusOfObject verifies that undo restores the status of recreated objects, even if the CRD defaults
 // the status or an earlier undo was interrupted. It must not write to a new object with the same name.
 func TestUndoRestoresStatusOfObject(t *testing.T) {
