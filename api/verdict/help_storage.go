@@ -15,7 +15,7 @@ var storageHelp = HelpSection{
 			Meaning: "The node affinity of a PersistentVolume allows only nodes that do not exist, so pods that use the volume cannot be scheduled.",
 			Advice: "Bring the node back, or check whether you can recover the data from the disks or from a replica. " +
 				"Delete the claim and the volume only if the data is already lost, or the application can rebuild it. " +
-				"Be careful, because the storage driver's replicas can be deleted with them.",
+				"First set the volume's reclaim policy to Retain, or the storage driver erases the data and its replicas.",
 		},
 		{
 			Name: "NodeAffinityMismatch", Verdict: "Keep",

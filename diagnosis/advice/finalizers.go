@@ -41,6 +41,9 @@ func releaseClaim(f *facts) *stuck.Step {
 		return nil
 	}
 	if v := first(f.claimed, func(v storage.LocalVolume) bool { return v.ClaimHolder != "" }); v != nil {
+		if v.Erasable {
+			return retainVolume(v, "Claim "+v.Claim+" is terminating, and disappears once "+v.ClaimHolder+" is gone. ", "delete that pod")
+		}
 		return &stuck.Step{
 			Action:      stuck.CheckFinalizer,
 			Instruction: "Claim " + v.Claim + " is terminating, and stays for as long as " + v.ClaimHolder + " uses it. Delete that pod once it is not needed.",
@@ -48,7 +51,9 @@ func releaseClaim(f *facts) *stuck.Step {
 		}
 	}
 	for _, v := range f.claimed {
-		if i := slices.IndexFunc(v.ClaimFinalizers, isRemovable); i >= 0 {
+		if i := slices.IndexFunc(v.ClaimFinalizers, isRemovable); i >= 0 && v.Erasable {
+			return retainVolume(&v, "Claim "+v.Claim+" is terminating, and disappears with its finalizers. ", "have "+v.ClaimFinalizers[i]+" removed")
+		} else if i >= 0 {
 			return removeFinalizer("claim "+v.Claim, claimRef(&v), v.ClaimFinalizers[i], i, goneForGood)
 		}
 	}

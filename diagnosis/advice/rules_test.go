@@ -47,6 +47,7 @@ func TestNextStep(t *testing.T) {
 		deletePod    = "DeletePod: delete pod db-0 --namespace=NS --wait=false (data)"
 		deleteNode   = "DeleteNode: delete node w --wait=false"
 		deleteVolume = "DeleteVolume: delete pv local --wait=false (data)"
+		retainVolume = `RetainVolume: patch pv local --patch {"spec":{"persistentVolumeReclaimPolicy":"Retain"}}`
 		deleteClaim  = "DeleteClaim: delete pvc local --namespace=NS --wait=false (data)"
 	)
 	remove := func(ref, finalizer string, index int) string {
@@ -147,6 +148,7 @@ func TestNextStep(t *testing.T) {
 			}
 		}
 	}
+	erasable := patched(status.PersistentVolumes, "local", `{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}`)
 	kept := func(resource kube.APIResource, name string) part {
 		return patched(resource, name, `{"metadata": {"annotations": {"unstale.dev/keep": "true"}}}`)
 	}
@@ -452,6 +454,12 @@ func TestNextStep(t *testing.T) {
 
 		{name: "local volume", parts: []part{w("Unknown", labeled, outOfService), local}, want: deleteClaim, says: "Bring the machine back"},
 		{name: "local volume, deleted", parts: []part{local}, want: deleteClaim},
+		{name: "erasable volume", parts: []part{w("Unknown", labeled, outOfService), local, erasable}, want: retainVolume, says: "Bring the machine back"},
+		{name: "erasable volume, deleted", parts: []part{local, erasable}, want: retainVolume, says: "skip this command, and delete claim"},
+		{name: "erasable volume without a claim", parts: []part{released, erasable}, want: retainVolume},
+		{name: "erasable volume of a terminating claim", parts: []part{local, erasable, deleted(claims, "local", claimProtection+hold)}, want: retainVolume},
+		{name: "erasable volume of a claim in use", want: retainVolume, says: "/user on node well",
+			parts: []part{local, erasable, deleted(claims, "local", claimProtection), func(f *fixture) { f.Pod("user", "well", "", uses("local"), running) }}},
 		{name: "claim after a partial read", parts: []part{local}, scoped: true, want: "ReadEverything"},
 		{name: "volume after a partial read", parts: []part{released, forbidden("pods")}, want: "ReadEverything"},
 		{name: "terminating claim last", parts: []part{earlierClaim, deleted(claims, "a", claimProtection+hold), waiting("a"), local}, want: deleteClaim},

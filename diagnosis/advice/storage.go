@@ -113,13 +113,26 @@ func deleteClaim(f *facts) *stuck.Step {
 			Instruction: restore + "If you want to give up that data instead, remove the annotation " + document.KeepAnnotation + " from the claim and its volume.",
 		}
 	}
+	if v.Erasable {
+		return retainVolume(v, restore+"If the data is lost, or the application can rebuild it, you can start over by deleting the claim. ", "delete claim "+v.Claim)
+	}
 	return &stuck.Step{
 		Action:      stuck.DeleteClaim,
-		Instruction: restore + "Deleting the claim loses that data, so do it only if the data is lost anyway, or the application can rebuild it:",
+		Instruction: restore + "Deleting the claim takes that data from the application, so do it only if the data is lost anyway, or the application can rebuild it:",
 		Args:        slices.Concat([]string{"delete"}, claimRef(v), []string{"--wait=false"}),
 		Expect: "A StatefulSet then creates a new claim, and its pod starts with an empty volume. If the pod of that claim stays Pending, delete the pod. " +
 			"You have to recreate any other claim yourself. Let a database recover before you replace its next member.",
 		CanLoseData: true,
+	}
+}
+
+// retainVolume precedes each step that would make a driver erase a volume, because the API never proves that its disks are lost.
+func retainVolume(v *storage.LocalVolume, introduction, next string) *stuck.Step {
+	return &stuck.Step{
+		Action:      stuck.RetainVolume,
+		Instruction: introduction + "The storage driver would then erase the volume and its replicas, even if they are intact, so first prevent that:",
+		Args:        []string{"patch", "pv", v.Name, "--patch", `{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}`},
+		Expect:      "If the data may be erased, you can skip this command, and " + next + ".",
 	}
 }
 
@@ -140,6 +153,9 @@ func deleteVolume(f *facts) *stuck.Step {
 	v := first(f.unclaimed, func(v storage.LocalVolume) bool { return len(v.Finalizers) == 0 })
 	if v == nil {
 		return nil
+	}
+	if v.Erasable {
+		return retainVolume(v, "No claim is bound to PersistentVolume "+v.Name+", so you can delete it if nobody needs its data. ", "delete the volume")
 	}
 	return &stuck.Step{
 		Action:      stuck.DeleteVolume,

@@ -166,6 +166,7 @@ func (inv *Inventory) LocalVolumes() map[string][]LocalVolume {
 
 func (inv *Inventory) localVolume(v *volume) *LocalVolume {
 	out := &LocalVolume{Name: v.Metadata.Name, Claim: v.boundClaim(), Finalizers: v.Metadata.heldBy()}
+	out.Erasable = v.Spec.ReclaimPolicy != corev1.PersistentVolumeReclaimRetain
 	out.Kept = inv.isKept(status.PersistentVolumes.Kind, out.Name, out.Claim)
 	// A volume stays Bound for a moment after its claim is gone, by which time a StatefulSet may have created a new one.
 	if c, listed := inv.claims[out.Claim]; listed && (v.Spec.ClaimRef.UID == "" || v.Spec.ClaimRef.UID == c.uid) {

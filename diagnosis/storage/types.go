@@ -77,6 +77,8 @@ type LocalVolume struct {
 	// object is terminating.
 	Finalizers      []string `json:"-"`
 	ClaimFinalizers []string `json:"-"`
+	// Erasable is true unless the reclaim policy is Retain. The driver then erases the data once the claim or the volume is deleted.
+	Erasable bool `json:"-"`
 	// Replicated is true if several existing Nodes can use the volume, whether or not they are Ready.
 	Replicated bool `json:"-"`
 	// ClaimListed is false if the claim was not read, or if the one that was read is a later claim of the same name.

@@ -18,6 +18,7 @@ const (
 	CheckDriver      Action = "CheckDriver"      // a CSI driver does not detach a volume
 	Wait             Action = "Wait"             // Kubernetes or a controller is removing something
 	DeleteAttachment Action = "DeleteAttachment" // delete VolumeAttachments that Kubernetes would detach late or never
+	RetainVolume     Action = "RetainVolume"     // keep the driver from erasing a local volume
 	DeleteClaim      Action = "DeleteClaim"      // give up the data of a local volume
 	RestoreMachine   Action = "RestoreMachine"   // the machine has a local volume with the keep annotation
 	CheckFinalizer   Action = "CheckFinalizer"   // it must not be removed yet

@@ -139,6 +139,11 @@ func (s *scenario) runCommand(t *testing.T, step stuck.Step, before map[ref]meta
 		}
 		printed.Insert(key)
 	}
+	if volume := s.get(t, ref{volumes, "", s.namespace}); volume != nil && (step.Action == stuck.DeleteClaim || step.Action == stuck.DeleteVolume) {
+		if policy, _, _ := unstructured.NestedString(volume.(*unstructured.Unstructured).Object, "spec", "persistentVolumeReclaimPolicy"); policy != "Retain" {
+			t.Fatalf("the command would make a driver erase a volume with the policy %s", policy)
+		}
+	}
 	// In these scenarios, every command assumes that the machine is off.
 	if other := s.why(t, true); other.Command != "" {
 		t.Errorf("while the node's agent runs, why prints: %s", other.Command)
