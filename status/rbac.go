@@ -14,6 +14,17 @@ func NodeRules() []kube.Rule {
 
 // Rules returns the RBAC rules that t needs in addition to NodeRules. They allow writes only in Enforce mode.
 func Rules(t *Target) []kube.Rule {
+	rules := resourceRules(t)
+	if t.Mode == Enforce && strings.Contains(t.Resource.Group, ".") { // as in the group of every CRD
+		// CheckLossless reads the CRD before each batch.
+		readCRD := kube.Allow("", crds.Group, crds.Resource, "get")
+		readCRD.ResourceNames = []string{t.Resource.GroupResource().String()}
+		rules = append(rules, readCRD)
+	}
+	return rules
+}
+
+func resourceRules(t *Target) []kube.Rule {
 	group, resource := t.Resource.Group, t.Resource.Resource
 	if t.Objects != nil {
 		rule := kube.Allow(t.Namespace, group, resource, "list")
@@ -43,12 +54,5 @@ func Rules(t *Target) []kube.Rule {
 
 	patch := kube.Allow(t.Namespace, group, path.Join(resource, t.Subresource()), "patch")
 	patch.ResourceNames = t.Names
-	rules := []kube.Rule{read, patch}
-	if strings.Contains(group, ".") { // as in the group of every CRD
-		// CheckLossless reads the CRD before each patch.
-		readCRD := kube.Allow("", crds.Group, crds.Resource, "get")
-		readCRD.ResourceNames = []string{t.Resource.GroupResource().String()}
-		rules = append(rules, readCRD)
-	}
-	return rules
+	return []kube.Rule{read, patch}
 }

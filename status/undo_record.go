@@ -90,6 +90,8 @@ func (t *Target) NewUndoRecord(item *Item) UndoRecord {
 type History interface {
 	// Check returns an error if new records would not be saved.
 	Check(context.Context) error
+	// Fits reports whether a record is small enough to be saved.
+	Fits(UndoRecord) bool
 	// Add queues records without blocking.
 	Add(verdict.Reason, ...UndoRecord)
 	// AddUnconfirmed is like Add, for a write whose result is unknown. It ignores the retries of that write.

@@ -94,13 +94,13 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "TooLargeForHistory", Verdict: "Keep",
-			Meaning: "Agents delete an object only after they have saved it in the history. This one exceeds 4 MiB, or about 1 MB after compression.",
-			Advice:  "Run the `unstale sweep` that `unstale status` prints. It saves the object in a file, and then deletes it.",
+			Meaning: "Agents remove an object or an entry only if they can save it in the history. This one exceeds 4 MiB, or about 1 MB after compression.",
+			Advice:  "Run the `unstale sweep` that `unstale status` prints. It saves the content in a file, and then removes it.",
 		},
 		{
 			Name: "OwnsStorage", Verdict: "Keep",
-			Meaning: "The object owns the claim or volume that the message names, directly or through something like a StatefulSet. Kubernetes would delete that storage together with the object.",
-			Advice:  "Move or retire the object as its product documents. Delete it by hand only if nobody needs the data of any claim or volume that it owns, because nothing restores that.",
+			Meaning: "The object owns the claim or volume that the message names, directly or through something like a StatefulSet. Kubernetes would delete that storage together with the object. If it only may own it, unstale lacks a permission to check that.",
+			Advice:  "If the message names an RBAC rule, grant it. Otherwise, move or retire the object as its product documents. Delete it by hand only if nobody needs the data of any claim or volume that it owns, because nothing restores that.",
 		},
 		{
 			Name: "NotApproved", Verdict: "Keep",

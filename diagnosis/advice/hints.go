@@ -212,7 +212,7 @@ func AliasToReview(node *scan.Node, name string) string {
 // IsHeld reports whether agents delay the removals of a target because of maxStale. A user can review and sweep them right away.
 func IsHeld(result *v1alpha1.Result) bool { return result.State == v1alpha1.TooManyStale }
 
-// HasLargeObjects reports whether a target has objects that only a sweep can save and delete.
+// HasLargeObjects reports whether a target has objects or entries that only a sweep can save and remove.
 func HasLargeObjects(result *v1alpha1.Result) bool {
 	return strings.Contains(result.Message, string(verdict.TooLargeForHistory))
 }

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// maxManagerBytes limits both the managers of one batch, and a record that has managers. The history drops a record above
-	// 1 MiB, and it is better to lose an entry's managers than the entry.
+	// maxManagerBytes limits both the managers of one batch, and a record that has managers. Such a record fits in the history
+	// even if it does not compress.
 	maxManagerBytes = 768 << 10
 	// maxFieldDepth keeps a manager from making its record too deep to decode.
 	maxFieldDepth = 100

@@ -3,6 +3,7 @@ package entries
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -146,6 +147,7 @@ func (s *Store) Read(ctx context.Context, key types.NamespacedName, visit func(*
 		if resource.Terminating() && s.target.RemovesFinalizers() {
 			fmt.Fprint(hasher, "terminating ") // finalizers can no longer be restored
 		}
+		first := rest
 		for ; len(rest) > 0 && rest[0].Node == item.Node; rest = rest[1:] {
 			entry := &rest[0]
 			usage[entry.PathIndex].Observe(entry.Node)
@@ -158,12 +160,24 @@ func (s *Store) Read(ctx context.Context, key types.NamespacedName, visit func(*
 			// The list index is not hashed, because it changes when other entries are added or removed.
 			fmt.Fprintf(hasher, "%s %d %q %d %s", resource.UID, entry.PathIndex, entry.Key, len(entry.Raw), entry.Raw)
 		}
+		if !s.fitsHistory(item, first[:len(first)-len(rest)]) {
+			item.Protection = cmp.Or(item.Protection, s.target.KeepTooLarge(item))
+		}
 		if len(item.Paths) > 0 {
 			hasher.Sum(item.Hash[:0])
 			visit(item)
 		}
 	}
 	return status.ReadInfo{Object: object, PathUsage: usage}, nil
+}
+
+// fitsHistory ignores field managers, because a record that is near the limit gets none.
+func (s *Store) fitsHistory(item *status.Item, entries []document.Entry) bool {
+	if item.Bytes < 100<<10 || s.undo.History == nil { // that much fits even if every byte needs an escape
+		return true
+	}
+	records := s.undoRecords([]*status.Item{item}, entries, make([][]document.FieldManager, len(entries)))
+	return s.undo.History.Fits(s.undo.Stamp(records[0]))
 }
 
 // Remove logs the undo records of a batch, and then removes all of its items with one JSON Patch, which tests the

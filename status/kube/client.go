@@ -54,6 +54,7 @@ var (
 	Nodes      = corev1.SchemeGroupVersion.WithResource("nodes")
 	Namespaces = corev1.SchemeGroupVersion.WithResource("namespaces")
 	Pods       = corev1.SchemeGroupVersion.WithResource("pods")
+	DaemonSets = schema.GroupVersionResource{Group: "apps", Version: "v1", Resource: "daemonsets"}
 )
 
 // Client is a set of clients that share a connection and a rate limiter. It is safe for concurrent use. Errors wrap

@@ -35,6 +35,14 @@ func (s *Store) backsUp() bool {
 // the others, and the error, are like those of Remove.
 func (s *Store) BackUp(ctx context.Context, items []*status.Item) (stored []*status.Item, outcomes map[string]verdict.Decision, err error) {
 	outcomes = map[string]verdict.Decision{}
+	// This also protects an undo file. It comes first, because undo would offer a backup that lacks fields.
+	if err := status.CheckLossless(ctx, s.client, s.target.Resource); err != nil {
+		err = fmt.Errorf("no object is deleted unless undo can restore it: %w", status.DiagnoseNotServed(ctx, s.client, &s.target, err))
+		for _, item := range items {
+			outcomes[item.ID] = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
+		}
+		return nil, outcomes, err
+	}
 	if !s.backsUp() {
 		return items, outcomes, nil
 	}
@@ -59,7 +67,7 @@ func (s *Store) BackUp(ctx context.Context, items []*status.Item) (stored []*sta
 		case result == nil:
 			stored = append(stored, item)
 		case errors.Is(result, status.ErrTooLarge):
-			outcomes[item.ID] = s.keepTooLarge(item)
+			outcomes[item.ID] = s.target.KeepTooLarge(item)
 		default:
 			result = fmt.Errorf("%s was not deleted: %w", s.refOf(item), result)
 			var isFailure bool
@@ -81,11 +89,6 @@ func (s *Store) readForBackup(ctx context.Context, item *status.Item, dryRun boo
 		record.Manifest, err = s.getManifest(ctx, item)
 	}
 	return record, err
-}
-
-func (s *Store) keepTooLarge(item *status.Item) verdict.Decision {
-	const format = "%v; to save it in a file and delete it, run \"unstale sweep %s --node %s\" with the agents' --config"
-	return verdict.Keep.Because(verdict.TooLargeForHistory, fmt.Sprintf(format, status.ErrTooLarge, s.target.Name, item.Node))
 }
 
 // getManifest returns the JSON of the item's version of the object, without managedFields. It decodes no more than it must, because

@@ -48,7 +48,7 @@ func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.It
 		item.Protection = cmp.Or(item.Protection, checkOwners(obj, node, s.target.Objects.IgnoreOwnerKinds))
 	}
 	if s.backsUp() && s.undo.Backup.IsTooLarge(item) {
-		item.Protection = cmp.Or(item.Protection, s.keepTooLarge(item))
+		item.Protection = cmp.Or(item.Protection, s.target.KeepTooLarge(item))
 	}
 	return item, nil
 }

@@ -31,16 +31,22 @@ func (s *Store) CheckStorage(ctx context.Context, maxBytes int) StorageCheck {
 	return check
 }
 
-// Decide returns the decision to keep an item, or the zero Decision if its removal takes no claim or volume along.
-func (c *StorageCheck) Decide(item *status.Item) verdict.Decision {
+// Decide returns the decision to keep a stale item, or the zero Decision if its removal takes no claim or volume along. denied is
+// set if a permission could change the decision, and names it.
+func (c *StorageCheck) Decide(item *status.Item) (keep verdict.Decision, denied error) {
 	if c.resource.Empty() {
-		return verdict.Decision{}
+		return verdict.Decision{}, nil
 	}
 	if storage := c.owners.StorageOf(c.resource, item.Object.Namespace, item.Object.Name); storage != "" {
-		return verdict.Keep.Because(verdict.OwnsStorage, "the object owns "+storage+", which Kubernetes would delete with it")
+		return verdict.Keep.Because(verdict.OwnsStorage, "the object owns "+storage+", which Kubernetes would delete with it"), nil
 	}
 	if c.Err != nil {
-		return verdict.Keep.Because(verdict.Unconfirmed, c.Err.Error())
+		return verdict.Keep.Because(verdict.Unconfirmed, c.Err.Error()), nil
 	}
-	return verdict.Decision{}
+	if hidden := c.owners.findHidden(item.Object.Namespace, item.Object.Name, item.Node); hidden != nil {
+		denied = kube.Explain(c.owners.forbidden[hidden.resource])
+		return verdict.Keep.Because(verdict.OwnsStorage, fmt.Sprintf("the object may own %s %s, which owns %s; to check that, %v",
+			hidden.served.Kind, hidden.name, c.owners.owned[hidden.objectID], denied)), denied
+	}
+	return verdict.Decision{}, nil
 }

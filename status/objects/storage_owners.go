@@ -36,12 +36,26 @@ type StorageOwners struct {
 
 	owned    map[objectID]string
 	examples map[string]string // by resource
+	// hidden has the owners of storage whose own owners are unknown, and forbidden has the error for each of their resources.
+	hidden    []owner
+	forbidden map[string]error
 }
 
 // StorageOf returns a claim or volume that an object owns, directly or not, such as "PersistentVolumeClaim shop/data". It
 // returns "" if none was found.
 func (o *StorageOwners) StorageOf(resource schema.GroupResource, namespace, name string) string {
 	return o.owned[objectID{resource.String(), namespace, truncateName(name)}]
+}
+
+// findHidden returns a hidden owner that an object may own. Operators name what they create after its owner or its node, and
+// without that test, any one database would stop a target.
+func (o *StorageOwners) findHidden(namespace, name, node string) *owner {
+	for i, h := range o.hidden {
+		if (namespace == "" || namespace == h.namespace) && (strings.Contains(h.name, name) || strings.Contains(h.name, node)) {
+			return &o.hidden[i]
+		}
+	}
+	return nil
 }
 
 // Example returns a clause such as "Widget a owns PersistentVolume b" for one object of a resource, or "" if none owns storage.
@@ -72,7 +86,7 @@ func FindStorageOwners(ctx context.Context, client *kube.Client, search StorageS
 	w := &ownerWalk{
 		StorageSearch: search,
 		client:        client,
-		found:         &StorageOwners{owned: map[objectID]string{}, examples: map[string]string{}},
+		found:         &StorageOwners{owned: map[objectID]string{}, examples: map[string]string{}, forbidden: map[string]error{}},
 		owners:        map[objectID][]owner{},
 		ownerErrs:     map[objectID]error{},
 		// A tenant can name any kind as an owner, and even the metadata of a Secret can hold a copy of its data.
@@ -104,6 +118,9 @@ func FindStorageOwners(ctx context.Context, client *kube.Client, search StorageS
 				w.bytes += id.size() + o.size()
 			}
 		})
+		if w.found.forbidden[next.resource] != nil {
+			w.found.hidden = append(w.found.hidden, next)
+		}
 		w.found.Err = cmp.Or(w.found.Err, w.ownerErrs[next.objectID])
 		w.reach(w.owners[next.objectID], w.found.owned[next.objectID])
 	}
@@ -211,5 +228,7 @@ func (w *ownerWalk) list(ctx context.Context, resource *kube.APIResource, visit 
 		w.found.Err = cmp.Or(w.found.Err, err)
 	case slices.Contains(status.StorageCheckResources(w.Namespace), resource.GroupResource()):
 		w.found.Denied = cmp.Or(w.found.Denied, err)
+	default:
+		w.found.forbidden[resource.String()] = err
 	}
 }

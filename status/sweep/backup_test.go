@@ -195,6 +195,36 @@ func TestLargeObjects(t *testing.T) {
 	}
 }
 
+// TestLargeEntries verifies that an agent removes an entry only if the history can hold its record.
+func TestLargeEntries(t *testing.T) {
+	for name, tc := range map[string]struct {
+		value     string
+		isRemoved bool
+	}{
+		"compressible":   {strings.Repeat("x", 1_450_000), true},
+		"fits barely":    {noise(1_000_000), true},
+		"incompressible": {noise(1_100_000), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t, liveNodes(1), "{nodes: {live-0: 1, small: 1, large: "+tc.value+"}}")
+			installRemovals.Do(func() { f.server.Install(t, deploy.RemovalCRD) })
+			history := undo.NewHistory(undo.HistoryOptions{Client: f.newClient(), Agent: "agent", Report: func() string { return f.target.Namespace }, Logger: zap.NewNop()})
+			f.opts.Undo.History = history
+			f.sweepUntilIdle()
+			must(0, history.Drain(f.Context()))
+
+			saved := must(undo.ReadHistory(f.Context(), f.newClient(), f.target.Namespace, time.Time{}, func(r *status.UndoRecord) bool { return r.Node == "large" }))
+			expectEqual(t, "the record is saved", len(saved.Records) == 1 && len(saved.Records[0].Entries[0].Value) == len(tc.value)+2, tc.isRemoved)
+			if tc.isRemoved {
+				f.expectRemaining("live-0")
+			} else {
+				f.expectRemaining("live-0", "large")
+				f.expectState(f.sweep(), status.OK, "the entry of large in "+f.target.Namespace+"/default is kept as TooLargeForHistory")
+			}
+		})
+	}
+}
+
 func TestLowerSizeLimitKeepsObject(t *testing.T) {
 	f := newBackupFixture(t, "gone")
 	f.proxy.SetFault(apiserver.On(createRemoval, apiserver.StatusFault(http.StatusRequestEntityTooLarge, metav1.StatusReasonRequestEntityTooLarge, "")))

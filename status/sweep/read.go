@@ -101,7 +101,10 @@ func (r *run) read(ctx context.Context) ([]*item, error) {
 	}
 	storage := store.CheckStorage(ctx, maxBytes)
 	r.addError(storage.Err)
-	isKept := func(it *item) bool { return storage.Decide(it.Item).Verdict != "" }
+	isKept := func(it *item) bool {
+		keep, _ := storage.Decide(it.Item)
+		return keep.Verdict != ""
+	}
 	if r.snapshot.omitted.Stale == 0 && !slices.ContainsFunc(stale, isKept) {
 		return stale, nil
 	}
@@ -118,8 +121,8 @@ func (r *run) readSnapshot(ctx context.Context, storage *objects.StorageCheck) (
 	info, err := r.source.Read(ctx, r.key, func(stored *status.Item) {
 		it := &item{Item: stored, observation: r.tracker.Lookup(stored.Node)}
 		it.class, it.decision = classify(&r.target, stored, it.observation, r.tracker.Now())
-		if keep := storage.Decide(stored); it.class == v1alpha1.Stale && keep.Verdict != "" {
-			it.class, it.decision = v1alpha1.Blocked, keep
+		if it.class == v1alpha1.Stale {
+			r.keepOwnerOfStorage(it, storage)
 		}
 		r.requeue(r.recheckAfter(it))
 		snap.entries += it.Size()
@@ -153,6 +156,16 @@ func (r *run) readSnapshot(ctx context.Context, storage *objects.StorageCheck) (
 	stale := slices.DeleteFunc(slices.Clone(snap.items), func(it *item) bool { return it.class != v1alpha1.Stale })
 	explainFinalizers(&r.target, stale)
 	return stale, nil
+}
+
+func (r *run) keepOwnerOfStorage(it *item, storage *objects.StorageCheck) {
+	keep, denied := storage.Decide(it.Item)
+	if keep.Verdict != "" {
+		it.class, it.decision = v1alpha1.Blocked, keep
+	}
+	if denied != nil { // an administrator's commands would not show why
+		r.report.AddMessage(status.OK, "objects that may own storage are kept: "+denied.Error())
+	}
 }
 
 // nodeSelector returns a function that reports whether an item belongs to the nodes that the target is limited to, if it is.

@@ -311,6 +311,8 @@ func (h *fakeHistory) Add(_ verdict.Reason, records ...status.UndoRecord) {
 	}
 }
 
+func (*fakeHistory) Fits(status.UndoRecord) bool { return true }
+
 func (h *fakeHistory) AddUnconfirmed(_ verdict.Reason, records ...status.UndoRecord) {
 	for _, record := range records {
 		h.unconfirmed = append(h.unconfirmed, record.Node)

@@ -38,7 +38,11 @@ func (r *run) finish() status.TargetReport {
 	// No command can find this reason by itself, because a sweep has no such limit.
 	for _, it := range r.snapshot.items {
 		if it.decision.Reason == verdict.TooLargeForHistory {
-			r.report.AddMessage(status.OK, fmt.Sprintf("%s is kept as %s", cache.NewObjectName(it.Object.Namespace, it.Object.Name), it.decision.Reason))
+			name := cache.NewObjectName(it.Object.Namespace, it.Object.Name).String()
+			if it.Resource != nil {
+				name = "the entry of " + it.Node + " in " + name
+			}
+			r.report.AddMessage(status.OK, fmt.Sprintf("%s is kept as %s", name, it.decision.Reason))
 		}
 	}
 	return r.report

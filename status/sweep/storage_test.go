@@ -8,6 +8,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -165,6 +166,41 @@ func TestFailedStorageCheckKeepsObjects(t *testing.T) {
 	}
 }
 
+// TestHiddenOwnersOfStorage has claims whose owners the user may not list. Only their names can hint at who owns them in turn.
+func TestHiddenOwnersOfStorage(t *testing.T) {
+	f := newObjectFixture(t, liveNodes(1))
+	ns := f.target.Namespace
+	f.target.Namespace, f.target.LabelSelector, f.target.Objects.NodeName = "", "test="+ns, status.NodeNameSource{Label: "node"}
+	for name, node := range map[string]string{"shard-1": "worker-1", "second": "worker-2", "bystander": "worker-3", "elsewhere": "worker-4", "unowned": "worker-5"} {
+		f.server.Apply(f, ns, fmt.Sprintf("{apiVersion: example.com/v1, kind: Widget, metadata: {name: %s, labels: {node: %s, test: %s}}}", name, node, ns))
+	}
+	f.own(ns, "PersistentVolumeClaim", "a", f.own(ns, "ConfigMap", "shard-1-db", f.widgetRef("shard-1")))
+	f.own(ns, "PersistentVolumeClaim", "b", f.own(ns, "StatefulSet", "set", f.own(ns, "ConfigMap", "db-of-worker-2", f.widgetRef("second"))))
+	f.own(ns, "PersistentVolumeClaim", "c", f.own(ns, "ConfigMap", "unowned-db"))
+	f.own(f.server.Namespace(t), "PersistentVolumeClaim", "d", ref("v1", "ConfigMap", "elsewhere-db"))
+	f.user = apiserver.Unique("user")
+	f.grant(append(status.NodeRules(), status.Rules(&f.target)...)...)
+	expectRemaining := func(want ...string) {
+		t.Helper()
+		f.sweepUntilIdle()
+		f.target.Namespace = ns
+		f.expectRemaining(want...)
+		f.target.Namespace = ""
+	}
+
+	expectRemaining("shard-1", "second", "unowned")
+	result, missing := f.sweep(), kube.Allow("", "", "configmaps", "list")
+	f.expectState(result, status.OK, "may own storage", "lacks this rule: "+missing.String())
+	for finding := range result.Report.Findings() {
+		if finding.Reason != verdict.OwnsStorage || !strings.Contains(finding.Message, missing.String()) {
+			t.Errorf("got %+v, want OwnsStorage and the missing rule", finding)
+		}
+	}
+
+	f.grant(missing)
+	expectRemaining("shard-1", "second")
+}
+
 // TestStorageCheckWithLeastPermissions has a claim whose owner the user may not list, as that of a database operator.
 func TestStorageCheckWithLeastPermissions(t *testing.T) {
 	f := newObjectFixture(t, liveNodes(1), "owner", "other")
@@ -174,7 +210,7 @@ func TestStorageCheckWithLeastPermissions(t *testing.T) {
 	rules := status.Rules(&f.target)
 	f.grant(append(status.NodeRules(), rules[0])...)
 
-	for _, missing := range rules[1:] {
+	for _, missing := range rules[1 : len(rules)-1] { // the last is for the CRD
 		f.expectState(f.sweepAcrossGracePeriod(), status.Forbidden, "lacks this rule: "+missing.String())
 		f.expectRemaining("owner", "other")
 		f.grant(missing)

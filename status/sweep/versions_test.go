@@ -8,6 +8,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
+	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/undo"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -143,6 +144,31 @@ func TestWritesDoNotEraseNewFields(t *testing.T) {
 			}
 			b, _, _ := unstructured.NestedInt64(f.server.Get(f, v2, f.target.Namespace, "default").Object, "status", "nodes", "live-0", "b")
 			expectEqual(t, "the live node's new field", b, 2)
+		})
+	}
+}
+
+// TestObjectsAreNotDeletedThroughLossyVersion verifies that neither a backup nor an undo file is written without the new fields.
+func TestObjectsAreNotDeletedThroughLossyVersion(t *testing.T) {
+	for name, hasBackup := range map[string]bool{"backup": true, "undo file": false} {
+		t.Run(name, func(t *testing.T) {
+			f := newVersionedFixture(t)
+			installRemovals.Do(func() { f.server.Install(t, deploy.RemovalCRD) })
+			f.target.Paths, f.target.Objects = nil, &status.Objects{NodeName: status.NodeNameSource{Name: true}}
+			f.grant(append(status.Rules(&f.target), undo.HistoryRule())...)
+			if hasBackup {
+				f.useHistory(f.target.Namespace)
+			}
+			f.upgrade(newSchema)
+
+			f.expectState(f.sweepAcrossGracePeriod(), status.Invalid, "set resource.version to v2")
+			f.expectRemaining("default")
+			expectEqual(t, "backups", len(f.backups()), 0)
+
+			f.target.Resource.Version = "v2"
+			f.start()
+			f.sweepUntilIdle()
+			f.expectRemaining()
 		})
 	}
 }

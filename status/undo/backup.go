@@ -21,9 +21,6 @@ import (
 )
 
 const (
-	// maxContentBytes limits the records of one backup before compression. The JSON of an object can exceed etcd's limit of
-	// 1.5 MiB, because built-in types are stored as protobuf.
-	maxContentBytes = 4 << 20
 	// backupReaders is the number of objects that are read at once.
 	backupReaders = 3
 	// maxRememberedObjects is twice the stale objects that an agent tracks per target.
@@ -151,13 +148,13 @@ func (w *backupWriter) add(ctx context.Context, item *status.Item, record *statu
 	w.compressor.Reset(&member)
 	_, _ = w.compressor.Write(line.Bytes()) // a Buffer never fails
 	_ = w.compressor.Close()
-	if line.Len() > maxContentBytes || base64.StdEncoding.EncodedLen(member.Len()) > maxRemovalBytes {
+	if line.Len() > maxRecordsBytes || base64.StdEncoding.EncodedLen(member.Len()) > maxRemovalBytes {
 		w.refuse(item)
 		return
 	}
 
 	p := &w.pending // it is kept small, so that the oldest content expires in small steps
-	if len(p.compressed)+member.Len() > maxBatchBytes || p.contentBytes+line.Len() > maxContentBytes {
+	if len(p.compressed)+member.Len() > maxBatchBytes || p.contentBytes+line.Len() > maxRecordsBytes {
 		w.flush(ctx)
 	}
 	if len(p.items) == 0 {

@@ -40,8 +40,9 @@ const (
 	// A Removal is full, and saved at once, at maxBatchRecords or at maxBatchBytes before compression.
 	maxBatchRecords = 500
 	maxBatchBytes   = 256 << 10
-	// maxRecordBytes keeps a Removal with a single record within etcd's limit of 1.5 MiB, even if gzip saves nothing.
-	maxRecordBytes = 1 << 20
+	// maxRecordsBytes limits the records of any Removal before compression. The JSON of an object can exceed etcd's limit of
+	// 1.5 MiB, because built-in types are stored as protobuf.
+	maxRecordsBytes = 4 << 20
 	// maxQueuedBytes bounds the records that wait to be saved. Sweeps stop at half of it, which leaves room for the writes
 	// that are under way: four of up to 1.5 MiB.
 	maxQueuedBytes = 16 << 20
@@ -145,8 +146,17 @@ func (h *History) Check(ctx context.Context) error {
 	return err
 }
 
-// Add queues records without their manifests. It never blocks. It drops a record above 1 MiB, and any record that does not fit
-// in the queue.
+// Fits reports whether a record without a manifest fits in a Removal. That is always true while the history is off.
+func (h *History) Fits(record status.UndoRecord) bool {
+	var line bytes.Buffer
+	return h.opts.Report() == "" || encodeRecord(&line, record) == nil && fitsInRemoval(line.Bytes())
+}
+
+func fitsInRemoval(line []byte) bool {
+	return len(line) <= maxBatchBytes || len(line) <= maxRecordsBytes && base64.StdEncoding.EncodedLen(len(compress(line))) <= maxRemovalBytes
+}
+
+// Add queues records without their manifests. It never blocks. It drops a record that does not fit in a Removal or in the queue.
 func (h *History) Add(reason verdict.Reason, records ...status.UndoRecord) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -186,7 +196,7 @@ func (h *History) enqueue(reason verdict.Reason, record status.UndoRecord) bool 
 	record.Manifest = nil // it belongs in a backup
 	object := objectName(record.Object.Namespace, record.Object.Name)
 	var line bytes.Buffer
-	if err := encodeRecord(&line, record); err != nil || line.Len() > maxRecordBytes || h.queuedBytes+line.Len() > maxQueuedBytes {
+	if err := encodeRecord(&line, record); err != nil || !fitsInRemoval(line.Bytes()) || h.queuedBytes+line.Len() > maxQueuedBytes {
 		h.opts.Logger.Warn("a removal is left out of the history, because its record is too large or too many are waiting",
 			zap.String("target", record.Target), zap.String("object", object), zap.String("key", record.Node), zap.Error(err))
 		return false

@@ -35,7 +35,7 @@ func LastRemovalTime(ctx context.Context, client *kube.Client, report string) (l
 func LastRecordTime(ctx context.Context, client *kube.Client, node string, reason verdict.Reason) (last time.Time, err error) {
 	opts := metav1.ListOptions{LabelSelector: v1alpha1.ReasonLabel + "=" + string(reason), Limit: removalPageSize}
 	err = kube.Each(ctx, client, removals, opts, func(r *encodedRemoval) error {
-		_ = recordsPart.decode(r.Records, func(record *status.UndoRecord, _ int) {
+		_ = decodeRecords(r.Records, func(record *status.UndoRecord, _ int) {
 			if record.Node == node && record.Time.After(last) {
 				last = record.Time
 			}

@@ -28,17 +28,18 @@ const (
 )
 
 // historyPart is one of the two parts of a release's history. Each has its own budget, so that the content of large objects never
-// pushes out the records of entries. Together, they take less than 5% of etcd's default quota.
+// pushes out the records of entries. Together, they usually take less than 5% of etcd's default quota.
 type historyPart struct {
 	selector string
 	maxBytes int
-	// maxRecordsBytes limits the records of one Removal before compression.
-	maxRecordsBytes int
+	// maxRecentBytes applies instead to the Removals of the last hour, so that a large cleanup does not expire its own backups.
+	// etcd has room for those, because their objects have just left it.
+	maxRecentBytes int
 }
 
 var (
-	recordsPart = historyPart{selector: v1alpha1.ReasonLabel + "!=" + v1alpha1.ReasonBackup, maxBytes: 32 << 20, maxRecordsBytes: maxRecordBytes}
-	backupsPart = historyPart{selector: v1alpha1.ReasonLabel + "=" + v1alpha1.ReasonBackup, maxBytes: 64 << 20, maxRecordsBytes: maxContentBytes}
+	recordsPart = historyPart{selector: v1alpha1.ReasonLabel + "!=" + v1alpha1.ReasonBackup, maxBytes: 32 << 20, maxRecentBytes: 32 << 20}
+	backupsPart = historyPart{selector: v1alpha1.ReasonLabel + "=" + v1alpha1.ReasonBackup, maxBytes: 64 << 20, maxRecentBytes: 256 << 20}
 )
 
 // RemovalSelector returns the label selector for the Removals of the named SweepReport, without the backups.
@@ -92,7 +93,8 @@ func (h *History) prune(ctx context.Context) error {
 		return err
 	}
 
-	excess := slices.Concat(selectExcess(stored[backupsPart], backupsPart.maxBytes), selectExcess(stored[recordsPart], recordsPart.maxBytes))
+	now := h.opts.Client.Now().Earlier()
+	excess := slices.Concat(backupsPart.selectExcess(stored[backupsPart], now), recordsPart.selectExcess(stored[recordsPart], now))
 	for _, r := range excess {
 		err := h.opts.Client.Delete(ctx, kube.Ref{Resource: v1alpha1.Removals, Name: r.name}, r.uid, r.resourceVersion)
 		if err != nil && !kube.IsNotFound(err) { // another agent may prune too
@@ -102,14 +104,15 @@ func (h *History) prune(ctx context.Context) error {
 	return nil
 }
 
-// selectExcess returns the oldest Removals, without which the others fit in maxBytes. It sorts stored.
-func selectExcess(stored []storedRemoval, maxBytes int) []storedRemoval {
+// selectExcess returns the oldest Removals, without which the others fit in the part. It sorts stored.
+func (p historyPart) selectExcess(stored []storedRemoval, now time.Time) []storedRemoval {
 	slices.SortFunc(stored, func(a, b storedRemoval) int {
 		return cmp.Or(a.created.Compare(b.created), strings.Compare(a.name, b.name))
 	})
 	total := 0
 	for i, r := range slices.Backward(stored) {
-		if total += r.size; total > maxBytes {
+		isRecent := now.Sub(r.created) < time.Hour
+		if total += r.size; total > p.maxRecentBytes || total > p.maxBytes && !isRecent {
 			return stored[:i+1]
 		}
 	}

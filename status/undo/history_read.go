@@ -214,7 +214,7 @@ func (r *historyReader) read(
 			return nil
 		}
 		s := removalRecords{name: removal.Metadata.Name, isConfirmed: removal.Metadata.Labels[v1alpha1.ReasonLabel] != string(verdict.Unconfirmed)}
-		err := part.decode(removal.Records, func(record *status.UndoRecord, size int) {
+		err := decodeRecords(removal.Records, func(record *status.UndoRecord, size int) {
 			if selects(record) {
 				s.records = append(s.records, *record)
 				s.size += size + entryOverhead*len(record.Entries)
@@ -241,8 +241,8 @@ func (r *historyReader) read(
 	return selected, nil
 }
 
-// decode calls fn with each record in Removal.Records, and with the length of its line. It stops at the first error.
-func (p historyPart) decode(encoded string, fn func(record *status.UndoRecord, size int)) error {
+// decodeRecords calls fn with each record in Removal.Records, and with the length of its line. It stops at the first error.
+func decodeRecords(encoded string, fn func(record *status.UndoRecord, size int)) error {
 	compressed, err := base64.StdEncoding.DecodeString(encoded)
 	if err != nil {
 		return err
@@ -251,12 +251,12 @@ func (p historyPart) decode(encoded string, fn func(record *status.UndoRecord, s
 	if err != nil {
 		return err
 	}
-	lines, err := io.ReadAll(io.LimitReader(decompressor, int64(p.maxRecordsBytes)+1))
+	lines, err := io.ReadAll(io.LimitReader(decompressor, maxRecordsBytes+1))
 	if err != nil {
 		return err
 	}
-	if len(lines) > p.maxRecordsBytes {
-		return fmt.Errorf("its records exceed %d MiB", p.maxRecordsBytes>>20)
+	if len(lines) > maxRecordsBytes {
+		return fmt.Errorf("its records exceed %d MiB", maxRecordsBytes>>20)
 	}
 
 	for line := range bytes.Lines(lines) {

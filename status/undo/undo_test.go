@@ -437,7 +437,7 @@ func FuzzUndo(f *testing.F) {
 		f.Add(compress([]byte(seed)))
 	}
 	f.Add(compress([]byte(mapRecord))[:50])
-	f.Add(compress([]byte(mapRecord + strings.Repeat(" ", 2*maxRecordBytes))))
+	f.Add(compress([]byte(mapRecord + strings.Repeat(" ", 2*maxRecordsBytes))))
 
 	resource := widgetWithStatus(`{"map": {"live": {"node": "live"}}, "list": ["live-1", "other"], "phase": "Ready"}`)
 	f.Fuzz(func(t *testing.T, input []byte) {
@@ -447,8 +447,8 @@ func FuzzUndo(f *testing.F) {
 		}
 		for _, compressed := range [][]byte{input, compress(input)} {
 			decoded := 0
-			_ = recordsPart.decode(base64.StdEncoding.EncodeToString(compressed), func(record *status.UndoRecord, size int) {
-				if decoded += size; decoded > maxRecordBytes {
+			_ = decodeRecords(base64.StdEncoding.EncodeToString(compressed), func(record *status.UndoRecord, size int) {
+				if decoded += size; decoded > maxRecordsBytes {
 					t.Fatalf("got %d bytes from a Removal", decoded)
 				}
 				records = append(records, *record)

@@ -88,7 +88,7 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 		}
 	}
 	suggestSweep("Review and approve the removals that are on hold", advice.IsHeld)
-	suggestSweep("Save the objects that are too large for the history, and delete them", advice.HasLargeObjects)
+	suggestSweep("Save what is too large for the history in a file, and remove it", advice.HasLargeObjects)
 	if node := advice.NodeWithoutAgent(summary.Report, summary.Reason); node != "" {
 		summary.Hints = append(summary.Hints, printer.Hint{Description: "Check the node of a missing agent", Command: o.suggestCommand(cmd, "why", node)})
 	}

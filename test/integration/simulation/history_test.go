@@ -546,7 +546,7 @@ func TestHistoryBatches(t *testing.T) {
 		expectSaved(1, 2, 2)
 		add("a", verdict.NodeNotFound, 2, 1000<<10)
 		expectSaved(1, 1)
-		add("a", verdict.NodeNotFound, 1, 1<<20)
+		add("a", verdict.NodeNotFound, 1, 4<<20)
 		s.advance(time.Minute)
 		expectSaved()
 
@@ -591,19 +591,10 @@ func TestHistoryBatches(t *testing.T) {
 // TestBackupsHaveTheirOwnBudget fills both parts of the history, and then lets an agent save and prune.
 func TestBackupsHaveTheirOwnBudget(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		add := func(reason string, names []string) {
-			for _, name := range names {
-				removal := &v1alpha1.Removal{ObjectMeta: f.newMeta("", name)}
-				removal.CreationTimestamp = metav1.Now()
-				removal.Labels = map[string]string{v1alpha1.ReportLabel: "unstale", v1alpha1.ReasonLabel: reason}
-				removal.Annotations = map[string]string{v1alpha1.SizeAnnotation: strconv.Itoa(1 << 20)}
-				f.removals[name] = removal
-				f.advance(time.Second)
-			}
-		}
 		records, backups := numbered("record", 31), numbered("backup", 70)
-		add(string(verdict.NodeNotFound), records)
-		add(v1alpha1.ReasonBackup, backups)
+		f.addRemovals(string(verdict.NodeNotFound), records)
+		f.addRemovals(v1alpha1.ReasonBackup, backups)
+		f.advance(time.Hour)
 		f.startCluster(1)
 		f.expectCleanup()
 		f.advance(time.Minute)
@@ -611,4 +602,33 @@ func TestBackupsHaveTheirOwnBudget(t *testing.T) {
 		isGone := func(name string) bool { return f.removals[name] == nil }
 		framework.Equal(f, slices.DeleteFunc(slices.Concat(records, backups), isGone), slices.Concat(records, backups[6:]))
 	})
+}
+
+// TestRecentBackupsStay has a cleanup that is larger than the usual limit of 64 MiB, and one that exceeds even 256.
+func TestRecentBackupsStay(t *testing.T) {
+	for count, expired := range map[int]int{200: 0, 260: 4} {
+		runScenario(t, func(f *fixture) {
+			old, recent := numbered("old", 3), numbered("recent", count)
+			f.addRemovals(v1alpha1.ReasonBackup, old)
+			f.advance(time.Hour)
+			f.addRemovals(v1alpha1.ReasonBackup, recent)
+			f.startCluster(1)
+			f.expectCleanup()
+			f.advance(time.Minute)
+
+			framework.Equal(f, slices.DeleteFunc(slices.Concat(old, recent), func(name string) bool { return f.removals[name] == nil }), recent[expired:])
+		})
+	}
+}
+
+// addRemovals adds one of 1 MiB each second.
+func (f *fixture) addRemovals(reason string, names []string) {
+	for _, name := range names {
+		removal := &v1alpha1.Removal{ObjectMeta: f.newMeta("", name)}
+		removal.CreationTimestamp = metav1.Now()
+		removal.Labels = map[string]string{v1alpha1.ReportLabel: "unstale", v1alpha1.ReasonLabel: reason}
+		removal.Annotations = map[string]string{v1alpha1.SizeAnnotation: strconv.Itoa(1 << 20)}
+		f.removals[name] = removal
+		f.advance(time.Second)
+	}
 }

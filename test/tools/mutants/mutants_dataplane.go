@@ -126,7 +126,7 @@ var dataplaneMutants = []mutant{
 	{"a backend is only reported in Report mode", backends, "TestReportMode",
 		"dataplane/backend/collector.go", "!c.Enforce || ctx.Err() != nil", "ctx.Err() != nil"},
 	{"a backend's removal is logged first", backends, "TestFailuresAreRetried",
-		"dataplane/backend/collector.go", "scrub.LogRemovals(c.Log, TargetName, stale)", ""},
+		"dataplane/backend/collector.go", "{ return f.Connection.Opening }", "{ return true }"},
 	{"a backend was not listed without a pod", backends, "TestRelease",
 		"dataplane/backend/index.go", `b.pod.UID == ""`, "false"},
 	{"a backend is absent for the grace period", backends, "TestGracePeriod",

@@ -24,7 +24,7 @@ var undoMutants = []mutant{
 	{"managers: the resource stays within its size limit", undo, "TestHandoverKeepsResourceWithinSizeLimit",
 		"status/undo/managers.go", "growth > 0 && ", "false && "},
 	{"managers: a record stays small", "./status/entries", "TestRecordedManagersAreBounded",
-		"status/entries/managers.go", "+size <= maxManagerBytes", "+size > 0"},
+		"status/entries/managers.go", "])+size <= maxManagerBytes", "])+size > 0"},
 	{"managers: a record stays shallow", "./status/entries", "TestRecordedManagersAreBounded",
 		"status/entries/managers.go", "depth <= maxFieldDepth && ", ""},
 

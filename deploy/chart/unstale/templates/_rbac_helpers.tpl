@@ -86,11 +86,6 @@ the agent names in its errors.
 - {apiGroups: [{{ quote .group }}], resources: [{{ quote .patchedResource }}], {{ with .names }}resourceNames: {{ toJson . }}, {{ end }}verbs: [patch]}
     {{- end }}
   {{- end }}
-  {{- $mayHaveCRD := contains "." .group }}
-  {{- if and $isClusterRole .enforced $mayHaveCRD }}
-  {{- /* The CRD shows whether a patch through the target's API version would erase the fields of another version. */}}
-- {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: [{{ print .resource.resource "." .group | quote }}], verbs: [get]}
-  {{- end }}
 {{- end }}
 
 {{- range .settings.objects }}
@@ -98,6 +93,14 @@ the agent names in its errors.
 # {{ .name }}
   {{- /* If the response to a deletion is lost, agents get the object to see whether it is gone. */}}
 - {apiGroups: [{{ quote .group }}], resources: [{{ quote .resource.resource }}], verbs: [list{{ if .enforced }}, get, delete{{ end }}]}
+  {{- end }}
+{{- end }}
+
+{{- range concat .settings.entries .settings.objects }}
+  {{- $mayHaveCRD := contains "." .group }}
+  {{- if and $isClusterRole .enforced $mayHaveCRD }}
+  {{- /* The CRD shows whether a patch or a backup through the target's API version would lose the fields of another version. */}}
+- {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: [{{ print .resource.resource "." .group | quote }}], verbs: [get]}
   {{- end }}
 {{- end }}
 
