@@ -58,6 +58,8 @@ metadata:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/name: unstale
     app.kubernetes.io/version: dev
+    # This makes the API server refuse the token as a login. With a date in the past, Kubernetes could delete the Secret.
+    kubernetes.io/legacy-token-invalid-since: "9999-01-01"
   annotations: {kubernetes.io/service-account.name: "unstale-gossip"}
 type: kubernetes.io/service-account-token
 

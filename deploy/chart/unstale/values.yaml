@@ -27,7 +27,7 @@ imagePullSecrets: []
 
 gossip:
   # Name of a Secret that holds the gossip keys in its gossip.key field. Set this to rotate keys yourself.
-  # If empty, the chart creates a Secret and Kubernetes generates the key, which is then an API login that never expires.
+  # If empty, the chart creates a Secret and Kubernetes generates the key.
   existingSecret: ""
 
 admissionPolicies:

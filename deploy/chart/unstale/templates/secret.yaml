@@ -17,6 +17,8 @@ metadata:
   name: {{ quote $secret }}
   namespace: {{ quote .Release.Namespace }}
   labels: {{- include "unstale.labels" . | nindent 4 }}
+    # This makes the API server refuse the token as a login. With a date in the past, Kubernetes could delete the Secret.
+    kubernetes.io/legacy-token-invalid-since: "9999-01-01"
   annotations: {kubernetes.io/service-account.name: {{ quote $secret }}}
 type: kubernetes.io/service-account-token
 {{- end }}
