@@ -6,22 +6,6 @@
 #   helm template unstale deploy/chart/unstale --namespace unstale --kube-version 1.30.0 --no-hooks \
 #     --set 'config.presets={kured,nri-plugins}'
 ---
-# Source: unstale/templates/resourcequota.yaml
-# GKE admits pods of a system priority class only in a namespace that has a quota for that class. This one sets no limit.
-apiVersion: v1
-kind: ResourceQuota
-metadata:
-  name: "unstale"
-  namespace: "unstale"
-  labels:
-    app.kubernetes.io/instance: unstale
-    app.kubernetes.io/name: unstale
-    app.kubernetes.io/version: dev
-spec:
-  scopeSelector:
-    matchExpressions: [{scopeName: PriorityClass, operator: In, values: ["system-node-critical"]}]
-
----
 # Source: unstale/templates/rbac.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -264,7 +248,7 @@ spec:
       app.kubernetes.io/component: agent
   updateStrategy:
     rollingUpdate:
-      maxUnavailable: 10%
+      maxUnavailable: 34%
   template:
     metadata:
       labels:
@@ -279,7 +263,6 @@ spec:
       # Gossip must work without the pod network, and kernel tables belong to the host's network namespace.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
-      priorityClassName: "system-node-critical"
       # The agent exits within 58 seconds, even if it cannot clear its entries.
       terminationGracePeriodSeconds: 60
       os: {name: linux}

@@ -158,6 +158,8 @@ func TestInstallationGuide(t *testing.T) {
 	c.waitForAgents(t)
 	pullSecret := c.query("pods", "--namespace", "unstale", "-o=jsonpath={.items[0].spec.imagePullSecrets[0].name}")
 	framework.Equal(t, c.query("secret", pullSecret, "--namespace", "unstale", "-o=jsonpath={.type}"), "kubernetes.io/dockerconfigjson")
+	framework.Equal(t, c.isLogin(t, c.query("secret", "unstale-gossip", "--namespace", "unstale", "-o=go-template={{.data.token | base64decode}}")), false)
+	framework.Equal(t, c.isLogin(t, strings.TrimSpace(runCommand(t, c.kubectlCommand("create", "token", "unstale-gossip", "--namespace", "unstale")))), true)
 	dead := c.machines[2]
 	dead.powerOff(t)
 	dead.waitForUnknown(t)
@@ -215,25 +217,44 @@ func TestInstallationGuide(t *testing.T) {
 	r.run(r.blocks(undoGuide, "Restore from a log")[0].Text)
 	expect(hasKeys("gone"))
 
-	// The upgrade to a new version also resumes removals, so the restored key needs protection. It enables node recovery too.
+	// One dead node of three must not stall the upgrade to a new version.
+	upgrade := r.blocks(operationsGuide, "Upgrade unstale")
+	oldPods := c.agentPods(t)
+	waitForReplacement := func() {
+		waitFor(t, "the agents of the live nodes to be replaced", func() error {
+			for _, m := range c.machines[:2] {
+				if pod := c.agentPods(t)[m.name()]; pod == nil || !isReady(pod) || pod.GetUID() == oldPods[m.name()].GetUID() {
+					return fmt.Errorf("%s has no new, ready agent", m.name())
+				}
+			}
+			return nil
+		})
+		oldPods = c.agentPods(t)
+	}
+	r.editValues("image:\n", "image:\n  tag: next\n")
+	r.run(upgrade[0].Text)
+	waitForReplacement()
+
+	// The next upgrade resumes removals, so the restored key needs protection. It enables node recovery too, which leaves the first
+	// DaemonSet with only two nodes, so that the dead one does stall its rollout.
 	r.run("kubectl annotate widget a unstale.dev/keep=true")
 	r.editValues("  paused: true\n", "  nodeRecovery: {confirm: Label, taint: {after: 5s}}\n")
 	r.editValues("enforce: [widgets]", "enforce: [widgets, nodeRecovery]")
 	c.kubectl(t, "label", "node", dead.name(), config.RemovableLabel+"=true")
 	defer c.kubectl(t, "label", "node", dead.name(), config.RemovableLabel+"-")
-	oldPods := c.agentPods(t)
-	r.editValues("image:\n", "image:\n  tag: next\n")
-	for _, block := range r.blocks(operationsGuide, "Upgrade unstale") {
-		r.run(block.Text)
-	}
-	waitFor(t, "the agents of the live nodes to be replaced", func() error {
-		for _, m := range c.machines[:2] {
-			if pod := c.agentPods(t)[m.name()]; pod == nil || !isReady(pod) || pod.GetUID() == oldPods[m.name()].GetUID() {
-				return fmt.Errorf("%s has no new, ready agent", m.name())
-			}
+	r.run(upgrade[0].Text)
+	const remedy = "updateStrategy.rollingUpdate.maxUnavailable=2"
+	c.waitForConfig(t, "the status to name the remedy", func() error {
+		if out, _ := exec.Command("unstale", "status", "--kubeconfig", c.Kubeconfig).CombinedOutput(); !strings.Contains(string(out), remedy) {
+			return fmt.Errorf("got the status:\n%s", out)
 		}
 		return nil
 	})
+	if !strings.Contains(upgrade[1].Text, remedy) {
+		t.Errorf("the guide's command lacks %s", remedy)
+	}
+	r.run(upgrade[1].Text)
+	waitForReplacement()
 	r.waitForMode(v1alpha1.Enforce)
 
 	// The uninstallation must remove the taint from the Node, which is still dead, and the stopping pruner must not add it again.
@@ -261,6 +282,17 @@ func TestInstallationGuide(t *testing.T) {
 
 	r.uninstallWithoutRelease(uninstall)
 	r.run(deleteHistory)
+}
+
+// isLogin reports whether the API server accepts a token.
+func (c *cluster) isLogin(t testing.TB, token string) bool {
+	t.Helper()
+	if token == "" {
+		t.Fatal("there is no token")
+	}
+	review := c.kubectlCommand("create", "--filename=-", "--output=jsonpath={.status.authenticated}")
+	review.Stdin = strings.NewReader(fmt.Sprintf(`{"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": %q}}`, token))
+	return runCommand(t, review) == "true"
 }
 
 // uninstallWithoutRelease loses Helm's record of a release, and follows the guide. It then installs the same objects from another

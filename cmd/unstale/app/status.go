@@ -1,6 +1,8 @@
 package app
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"strings"
 
@@ -10,6 +12,7 @@ import (
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/advice"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/undo"
 )
 
@@ -74,6 +77,7 @@ func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
 	summary.Wide = o.output == printer.Wide
 	if summary.Reason != v1alpha1.NoAgents {
 		o.compareWithConfigMap(cmd, summary, configSourceOf(reports[0]))
+		summary.RolloutStep = findRolloutStep(cmd.Context(), client, configSourceOf(reports[0]))
 		summary.Recovery = advice.Announce(reports[0], func(args []string) string { return o.suggestKubectl(cmd, args) })
 	}
 	summary.Presets = map[string]string{}
@@ -125,4 +129,16 @@ func (o *statusOptions) compareWithConfigMap(cmd *cobra.Command, summary *printe
 	}
 	hash, _ := config.HashOf(data) // no agent has loaded a file that is not YAML
 	summary.AwaitConfiguration(advice.AgentsWithOtherConfig(summary.Report, hash.String()))
+}
+
+// findRolloutStep looks at the DaemonSets that the chart names after the agents' ConfigMap, as far as the user may read them.
+func findRolloutStep(ctx context.Context, client *kube.Client, source string) (step string) {
+	configMap, ok := parseConfigMap(source)
+	for _, suffix := range []string{"", "-pruner", "-windows"} {
+		var d advice.DaemonSet
+		if ok && client.Get(ctx, kube.Ref{Resource: kube.DaemonSets, Namespace: configMap.Namespace, Name: configMap.Name + suffix}, &d) == nil {
+			step = cmp.Or(step, advice.RolloutStep(&d))
+		}
+	}
+	return step
 }

@@ -187,3 +187,24 @@ func TestStatusSaysWhyStaleStateStays(t *testing.T) {
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"paused": true, "nodes": {"`+f.nodes[0]+`": {"paused": true}}}}`)
 	runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "PAUSED", "gone-a").expectAbsent(t, "enforce")
 }
+
+// TestStatusExplainsStalledRollout has two dead nodes of three.
+func TestStatusExplainsStalledRollout(t *testing.T) {
+	f := newFixture(t)
+	f.setReport(f.nodes[0], 0)
+	f.setReady()
+	f.nameConfigInReport(f.applyConfigMap("agents", "unstale.yaml", framework.ReadFile(t, f.config)))
+	runStatus := func(maxUnavailable string, updated, unavailable int) result {
+		f.server.Apply(t, f.namespace, fmt.Sprintf(`{apiVersion: apps/v1, kind: DaemonSet, metadata: {name: agents},
+			spec: {updateStrategy: {rollingUpdate: {maxUnavailable: %s}}, selector: {matchLabels: {a: b}},
+				template: {metadata: {labels: {a: b}}, spec: {containers: [{name: c, image: none}]}}},
+			status: {desiredNumberScheduled: 3, updatedNumberScheduled: %d, numberUnavailable: %d, currentNumberScheduled: 3, numberMisscheduled: 0, numberReady: 1}}`,
+			maxUnavailable, updated, unavailable))
+		return runCLI(t, "status", f.namespace, "--kubeconfig", f.kubeconfig)
+	}
+
+	runStatus("34%", 0, 2).expect(t, exitOK, "has updated 0 of 3 agents", "maxUnavailable=3").expectAbsent(t, "Next step: Wait")
+	for _, r := range []result{runStatus("3", 0, 2), runStatus("34%", 2, 1), runStatus("34%", 3, 2)} {
+		r.expect(t, exitOK, "Next step: Wait").expectAbsent(t, "maxUnavailable")
+	}
+}

@@ -35,6 +35,8 @@ type Status struct {
 	AwaitingConfiguration []string `json:"awaitingConfiguration,omitempty"`
 	// Recovery is nil unless node recovery is about to act.
 	Recovery *advice.Announcement `json:"recovery,omitempty"`
+	// RolloutStep is empty unless unavailable agents are holding up an upgrade.
+	RolloutStep string `json:"-"`
 	// Presets maps the targets of the built-in presets to their presets.
 	Presets map[string]string `json:"-"`
 	// Wide also lists the targets whose resource type is not served, and the time of each target's last sweep.
@@ -176,9 +178,9 @@ func (s *Status) WriteText(out *Buffer) {
 	}
 	s.writeWarnings(out)
 	writeHints(out, s.Hints)
-	step := advice.HealthStep(report, s.Reason)
+	step := cmp.Or(advice.HealthStep(report, s.Reason), s.RolloutStep)
 	if len(s.AwaitingConfiguration) > 0 && s.Reason == v1alpha1.Pending {
-		step = advice.AwaitConfigStep
+		step = cmp.Or(s.RolloutStep, advice.AwaitConfigStep)
 	}
 	if step != "" {
 		out.Printf("\n")

@@ -59,12 +59,13 @@ resources:
   limits: {memory: 256Mi}
 
 # The DaemonSets' update strategy. Do not set maxSurge, because two agents on a node would need the same host ports.
-# The agents of dead nodes count as unavailable, so a rollout stalls unless maxUnavailable exceeds their number.
+# The agents of dead or full nodes count as unavailable, so a rollout stalls unless maxUnavailable exceeds their number.
+# 34% is two of three nodes.
 updateStrategy:
-  rollingUpdate: {maxUnavailable: 10%}
+  rollingUpdate: {maxUnavailable: 34%}
 
-# If unset, the DaemonSets are system-node-critical, and the Deployment has no priority class. For a system class, the chart
-# adds a ResourceQuota without limits, which GKE requires.
+# If unset, the agents have no priority class, so they evict no pod. With kernel scrubbing or node recovery, which need an agent on
+# every node, the DaemonSets are system-node-critical. For a system class, the chart adds a ResourceQuota without limits, which GKE requires.
 # priorityClassName: ""
 # The Deployment and the validation Job use only the tolerations that have a key, so that they are not scheduled on failed nodes.
 tolerations: [{operator: Exists}]

@@ -51,7 +51,7 @@ func TestCriticalPodsAreAdmitted(t *testing.T) {
 	s := apiserver.Start(t, "--admission-control-config-file="+file, "--allow-privileged")
 
 	for name, objects := range map[string][]*unstructured.Unstructured{
-		"manifests":      staticManifests(t),
+		"kernel tables":  renderObjects(t, "config: {kernel: {}}"),
 		"all DaemonSets": renderObjects(t, "{windows: {enabled: true}, config: {nodeRecovery: {}}}"),
 		"Deployment":     renderObjects(t, deploymentValues+"priorityClassName: system-cluster-critical"),
 	} {
@@ -75,6 +75,19 @@ func TestCriticalPodsAreAdmitted(t *testing.T) {
 				apiserver.Eventually(t, "a pod of "+workload+" to be admitted", func() error { return createPod(template) })
 			}
 		})
+	}
+}
+
+// TestDefaultAgentsEvictNoPod verifies that agents that only clean the API have no priority over other pods.
+func TestDefaultAgentsEvictNoPod(t *testing.T) {
+	for _, objects := range [][]*unstructured.Unstructured{
+		staticManifests(t), renderObjects(t, "{windows: {enabled: true}, config: {presets: [kured], enforce: [kured]}}"),
+	} {
+		for workload, template := range podTemplates(t, objects) {
+			if class := template.Spec.PriorityClassName; class != "" {
+				t.Errorf("%s has the priority class %s", workload, class)
+			}
+		}
 	}
 }
 

@@ -1,11 +1,15 @@
 package simulation
 
 import (
+	"cmp"
 	"fmt"
+	"os"
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 )
 
@@ -62,6 +66,48 @@ func TestRollingUpdateLosesNoDeletion(t *testing.T) {
 
 				f.eventually(6*gracePeriod, f.hasNoEntries(deleted...), f.isWatchedBy(rankedNodes(test.agents)[:min(test.agents, 5)]...))
 				f.consistently(gracePeriod, f.hasEntries("never-a-node"), f.hasEntries(nodes...))
+			})
+		})
+	}
+}
+
+// TestRollingUpdateByThirds restarts a third of the agents at a time, as the chart's DaemonSet does, starting with the active ones.
+// UNSTALE_AGENTS overrides their number.
+func TestRollingUpdateByThirds(t *testing.T) {
+	skipUnderRace(t)
+	agents, _ := strconv.Atoi(cmp.Or(os.Getenv("UNSTALE_AGENTS"), "15"))
+	for name, isMassDeletion := range map[string]bool{"cleanup": false, "hold": true} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(f *fixture) {
+				deleted := numbered("deleted", 3)
+				if isMassDeletion {
+					deleted = numbered("deleted", agents+1)
+				}
+				f.addSmallPools(deleted...)
+				nodes := f.startCluster(agents)
+				if !isMassDeletion {
+					f.always(f.isReady)
+				}
+				for i, node := range deleted {
+					f.after(20*time.Second*time.Duration(i)/time.Duration(len(deleted)), func() { f.deleteNode(node) })
+				}
+
+				for third := range slices.Chunk(nodes, (34*agents+99)/100) {
+					framework.Equal(f.T, f.stop(third...), nil)
+					f.advance(2 * time.Second)
+					for _, node := range third {
+						f.startPod(node, 5*time.Second)
+					}
+					f.advance(5 * time.Second)
+				}
+
+				if isMassDeletion {
+					f.advance(5 * gracePeriod)
+					f.expect(f.hasSomeEntry(deleted, deleted), f.hasState(v1alpha1.TooManyStale))
+				} else {
+					f.eventually(5*gracePeriod, f.hasNoEntries(deleted...), f.hasState(v1alpha1.OK))
+				}
+				f.expect(f.hasEntries(nodes...), f.listsAgents())
 			})
 		})
 	}

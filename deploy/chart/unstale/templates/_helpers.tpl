@@ -41,10 +41,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- .Values.gossip.existingSecret | default (printf "%s-gossip" (include "unstale.fullname" .)) -}}
 {{- end -}}
 
-{{/* unstale.priorityClassName returns the priority class of the agents, which may be empty. */}}
+{{/*
+unstale.priorityClassName returns the priority class of the agents, which may be empty. A critical pod evicts others from a full node,
+which is justified only for the jobs that need an agent on every node.
+*/}}
 {{- define "unstale.priorityClassName" -}}
+{{- $settings := include "unstale.settings" . | fromJson }}
 {{- if hasKey .Values "priorityClassName" }}{{ .Values.priorityClassName | default "" }}
-{{- else if eq .Values.kind "DaemonSet" }}system-node-critical
+{{- else if and (eq .Values.kind "DaemonSet") (or $settings.kernel $settings.recovery) }}system-node-critical
 {{- end -}}
 {{- end -}}
 
