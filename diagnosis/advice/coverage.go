@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"k8s.io/apimachinery/pkg/util/sets"
+
 	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/diagnosis/selection"
 	"github.com/unstale/unstale/internal/phrase"
@@ -50,6 +52,44 @@ func UnknownTargets(s *selection.Selection, fresh []*v1alpha1.SweepReport) (warn
 
 func isRunning(r *selection.Release, fresh []*v1alpha1.SweepReport) bool {
 	return slices.ContainsFunc(fresh, func(report *v1alpha1.SweepReport) bool { return report.Name == r.Report.Name })
+}
+
+// CheckUnreviewedSweep is for a sweep with --yes and without --config. It fails if that could remove what the agents have been told
+// to leave. reportsErr says why the SweepReports could not be read.
+func CheckUnreviewedSweep(releases []*selection.Release, fresh []*v1alpha1.SweepReport, reportsErr error) error {
+	const unknown = "cannot read the agents' limits, such as reportOnly, which a sweep with --yes must obey; omit --yes to review the plan, pass "
+	if reportsErr != nil {
+		return fmt.Errorf(unknown+"--config, or fix this error: %w", reportsErr)
+	}
+	for _, r := range releases {
+		isUninstalled := !isRunning(r, fresh) && (r.IsSourceGone || r.Source == "")
+		if !isUninstalled && (r.Err != nil || !r.IsRead() && len(r.Unknown) > 0) {
+			return errors.New(unknown + configFlagOrError(r))
+		}
+	}
+	if err := checkNotPaused(releases, fresh); err != nil {
+		return fmt.Errorf("%w; to sweep anyway, omit --yes and review the plan", err)
+	}
+	return nil
+}
+
+// checkNotPaused fails if any agents are paused, or are about to be.
+func checkNotPaused(releases []*selection.Release, fresh []*v1alpha1.SweepReport) error {
+	paused := sets.New[string]()
+	for _, r := range releases {
+		if r.Paused {
+			paused.Insert(r.Report.Name)
+		}
+	}
+	for _, report := range fresh {
+		if report.Status.IsAnyAgentPaused() {
+			paused.Insert(report.Name)
+		}
+	}
+	if paused.Len() == 0 {
+		return nil
+	}
+	return fmt.Errorf("agents of SweepReport %s are paused, so someone may have stopped removals on purpose", strings.Join(sets.List(paused), ", "))
 }
 
 // CheckAgentTargets is for a command that has found nothing. It fails if the command may have missed what the agents cover.

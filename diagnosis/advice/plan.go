@@ -156,17 +156,10 @@ func locksThatAgentsRelease(p *Plan, w *warnings) {
 }
 
 func pauses(p *Plan, w *warnings) {
-	var paused []string
-	for _, report := range p.Adviser.Reports {
-		if report.Status.IsAnyAgentPaused() {
-			paused = append(paused, report.Name)
-		}
-	}
 	if p.Config.Paused {
 		w.add(fmt.Sprintf("%s is paused, so removals were stopped on purpose; with this configuration, agents and sweeps with --yes remove nothing", p.Config.Source))
-	} else if len(paused) > 0 {
-		w.add(fmt.Sprintf("agents of SweepReport %s are paused, so someone may have stopped removals on purpose; their pause does not stop a sweep",
-			strings.Join(paused, ", ")))
+	} else if err := checkNotPaused(p.Releases, p.Adviser.Reports); err != nil {
+		w.add(err.Error() + "; their pause stops only a sweep with --yes and without --config")
 	}
 }
 

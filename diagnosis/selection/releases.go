@@ -14,6 +14,8 @@ type Release struct {
 	// Config is empty if the report does not name it. If it cannot be read, it has only its Source, and Err says why.
 	Config
 	Err error
+	// IsSourceGone is true if the cause of Err is that the ConfigMap does not exist.
+	IsSourceGone bool
 	// Unknown names the targets of the agents that the command does not know.
 	Unknown []string
 	// Adapted names the agents' own targets of which LimitToPresets has kept a part, and Excluded names the others.

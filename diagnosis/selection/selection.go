@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
 	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
@@ -55,6 +57,11 @@ func (a *API) find(target *status.Target) (kube.APIResource, bool) {
 		}
 	}
 	return kube.APIResource{}, false
+}
+
+// MayServe is false if the cluster is known not to serve a resource.
+func (a *API) MayServe(resource schema.GroupResource) bool {
+	return a.Failed[resource.Group] != nil || slices.ContainsFunc(a.Served, func(r kube.APIResource) bool { return r.GroupResource() == resource })
 }
 
 // CoversInstalled is true if nobody has chosen the targets, so that the command covers the presets whose resources are installed.

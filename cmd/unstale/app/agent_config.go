@@ -35,7 +35,7 @@ func (o *globalOptions) readReleases(cmd *cobra.Command, reports ...*v1alpha1.Sw
 		release := &selection.Release{Report: report, Unknown: config.TargetsOutsidePresets(report)}
 		if release.Source = configSourceOf(report); release.Source != "" {
 			if cfg, err := o.readConfig(cmd, release.Source); err != nil {
-				release.Err = errors.New(firstLine(err))
+				release.Err, release.IsSourceGone = errors.New(firstLine(err)), errors.Is(err, errNoConfigMap)
 			} else {
 				release.Config, release.Unknown = describeConfig(cfg, release.Source), nil
 			}

@@ -208,6 +208,66 @@ func TestSweepObeysTheAgentsCopy(t *testing.T) {
 	f.runBare("sweep", "nri-topology-aware", "--yes").expect(t, exitUsage, flag)
 }
 
+// TestUnreviewedSweepNeedsTheAgentsLimits verifies that --yes fails whenever the agents' wishes are unknown or they are paused, and that
+// the step in its error works.
+func TestUnreviewedSweepNeedsTheAgentsLimits(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t))
+	const unknown, paused = "cannot read the agents' limits", "are paused"
+	expectRefusal := func(text string, args ...string) {
+		t.Helper()
+		f.runBare(append(args, "sweep", "--yes")...).expect(t, exitFailed, text, "omit --yes")
+		f.runBare(append(args, "sweep", "--dry-run")...).expect(t, exitOK, "3 entries", "Warning")
+	}
+	expectPlan := func() {
+		t.Helper()
+		f.runBare("sweep", "--yes", "--dry-run").expect(t, exitOK, "3 entries")
+	}
+	report := func(heartbeatAge time.Duration, source string, targets ...any) {
+		f.setReport(f.nodes[0], heartbeatAge, targets...)
+		f.nameConfigInReport(source)
+	}
+
+	source := strings.TrimPrefix(f.deploy("presets: [nri-plugins]"), "--config=")
+	expectPlan()
+	expectRefusal(unknown, "--as", bindRole(t, f.server, runCLI(t, "presets", "nri-plugins", "--rbac").stdout)) // the release has another name
+	f.proxy.SetFault(apiserver.On("LIST sweepreports.unstale.dev", forbiddenFault("list", "sweepreports")))
+	expectRefusal(unknown)
+	f.proxy.SetFault(nil)
+
+	f.deploy("presets: [nri-plugins]\npaused: true")
+	expectRefusal(paused)
+	f.deploy("presets: [nri-plugins]\nnewerField: 1")
+	report(time.Hour, source) // the agents may only be down
+	expectRefusal(unknown)
+	report(0, source+"-deleted")
+	expectRefusal(unknown)
+	report(time.Hour, source+"-deleted")
+	expectPlan()
+
+	// Host processes have no ConfigMap.
+	report(0, "", v1alpha1.TargetStatus{Name: "renamed"})
+	expectRefusal(unknown)
+	report(0, "", v1alpha1.TargetStatus{Name: "nri-topology-aware"})
+	expectPlan()
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"paused": true}}`)
+	expectRefusal(paused)
+	f.expectNoWrites()
+}
+
+// TestPauseStopsRunningSweep pauses the agents after a sweep has printed its plan.
+func TestPauseStopsRunningSweep(t *testing.T) {
+	f := newFixtureOn(t, emptyServer(t))
+	f.setReport(f.nodes[0], 0)
+	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		if strings.HasSuffix(r.URL.Path, "/namespaces/kube-system") { // for the undo file
+			f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace, `{"status": {"paused": true}}`)
+		}
+		return nil
+	})
+	f.runBare("sweep", "--yes").expect(t, exitFailed, "Removed 0 of 3", "are paused")
+	f.expectKeys(allKeys)
+}
+
 func TestPlanWarnsAboutPresetsThatAgentsLack(t *testing.T) {
 	f := newFixtureOn(t, emptyServer(t))
 	const warning = " leave out on purpose; to exclude that state, pass "
@@ -218,7 +278,7 @@ func TestPlanWarnsAboutPresetsThatAgentsLack(t *testing.T) {
 	f.setReport(f.nodes[0], 0)
 	f.runBare("plan").expect(t, exitOK, "Remove 3 entries").expectAbsent(t, warning)
 	f.deploy("presets: [nri-plugins]\nenforce: [nri-plugin]") // no agent can start, so the report has no targets
-	f.runBare("sweep", "--yes", "--dry-run").expect(t, exitOK, strings.TrimSpace(unnamed)+", or fix this error: ", "invalid configuration")
+	f.runBare("sweep", "--dry-run").expect(t, exitOK, strings.TrimSpace(unnamed)+", or fix this error: ", "invalid configuration")
 	f.deploy("presets: [nri-plugins]", "nri-topology-aware")
 	f.runBare("plan").expect(t, exitOK, "Remove 3 entries").expectAbsent(t, warning, "--config")
 	f.forbidConfigMap()

@@ -37,6 +37,8 @@ type cluster struct {
 	agents     *liveness.AgentSource // nil if the configuration disables the SweepReport
 	agentsOnce sync.Once             // see readAgents
 	agentsErr  error
+	// releasesErr says why Releases is empty, unless there is no SweepReport.
+	releasesErr error
 }
 
 // connect selects the targets that the arguments name, or all targets.

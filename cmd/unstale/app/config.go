@@ -1,6 +1,7 @@
 package app
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 
@@ -24,6 +25,8 @@ func parseConfigMap(source string) (kube.Ref, bool) {
 	isValid := len(validation.IsDNS1123Label(namespace)) == 0 && len(validation.IsDNS1123Subdomain(name)) == 0
 	return kube.Ref{Resource: corev1.SchemeGroupVersion.WithResource("configmaps"), Namespace: namespace, Name: name}, hasPrefix && isValid
 }
+
+var errNoConfigMap = errors.New("no ConfigMap")
 
 func (o *globalOptions) readConfig(cmd *cobra.Command, source string) (*config.Config, error) {
 	if !strings.HasPrefix(source, configMapPrefix) {
@@ -56,8 +59,8 @@ func (o *globalOptions) readConfigMap(cmd *cobra.Command, source string) ([]byte
 	}
 	var configMap corev1.ConfigMap
 	if err := client.Get(cmd.Context(), ref, &configMap); kube.IsNotFound(err) {
-		return nil, usageErrorf("namespace %s has no ConfigMap %s; the chart gives it the name of the agents' DaemonSet or Deployment\n"+
-			"If you have uninstalled the chart, see docs/tasks/uninstall.md#undo-removals-afterward", ref.Namespace, ref.Name)
+		return nil, usageErrorf("namespace %s has %w %s; the chart gives it the name of the agents' DaemonSet or Deployment\n"+
+			"If you have uninstalled the chart, see docs/tasks/uninstall.md#undo-removals-afterward", ref.Namespace, errNoConfigMap, ref.Name)
 	} else if err != nil {
 		return nil, fmt.Errorf("read the configuration: %w", kube.Explain(err))
 	}

@@ -126,6 +126,8 @@ func (e *exitError) Error() string {
 	return e.cause.Error()
 }
 
+func (e *exitError) Unwrap() error { return e.cause }
+
 // usageErrorf formats an error that results in exitUsage. Only the format and wrapped errors can start a new line.
 func usageErrorf(format string, args ...any) error {
 	for i, arg := range args {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/advice"
 	"github.com/unstale/unstale/internal/phrase"
@@ -25,6 +26,8 @@ type sweepOptions struct {
 	maxStale  string
 	batchSize int
 	undoFile  string
+
+	stopped error // why checkAgents has ended the sweep early
 }
 
 func newSweepCommand(global *globalOptions) *cobra.Command {
@@ -51,12 +54,13 @@ it waits only for the default grace period.
 short name. It also tells unstale that exactly this name was a Node, and lets it
 release the lock of a control plane Node. Every other check still applies.
 
-With --yes, nobody reviews the plan, so two more rules apply. If you pass
---config, only what the file lists under "enforce" is removed, and nothing if it
-is paused. Also, a resource is skipped if more than half of the nodes in it, and
-at least five, are gone, or if agents saw those nodes go in a mass deletion
-within the last hour. The other resources are cleaned, and the command exits
-with 1. Use --max-stale to change the share.
+With --yes, nobody reviews the plan, so more rules apply. If you pass --config,
+only what the file lists under "enforce" is removed, and nothing if it is
+paused. Otherwise, the sweep fails if the agents are paused, or if it cannot
+read their limits. Also, a resource is skipped if more than half of the nodes in
+it, and at least five, are gone, or if agents saw those nodes go in a mass
+deletion within the last hour. The other resources are cleaned, and the command
+exits with 1. Use --max-stale to change the share.
 
 The exit code is also 1 if a target could not be swept completely. With --node,
 it is 1 if the Node exists, or if some of its state remains. State that is kept
@@ -122,6 +126,10 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 		defer stop()
 	}
 
+	if err := o.checkAgents(c); err != nil {
+		return err
+	}
+
 	skipped, err := c.buildPlan(tooSlow, planOptions{skipOverLimit: o.yes, omitLive: true})
 	if err != nil {
 		return err
@@ -155,4 +163,18 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 		err = errors.Join(err, fmt.Errorf("skipped %s because of maxStale; if the nodes were deleted on purpose, pass --max-stale=100%%", phrase.Count(n, "resource")))
 	}
 	return err
+}
+
+// checkAgents fails if nobody reviews a sweep of the presets, and that sweep could act against the wishes of the agents' operator.
+func (o *sweepOptions) checkAgents(c *cluster) error {
+	if !o.yes || o.configFile != "" {
+		return nil
+	}
+	reportsErr := c.releasesErr
+	if reportsErr != nil { // the API server also forbids access to a resource that it does not serve
+		if api, err := c.discover(); err == nil && !api.MayServe(v1alpha1.SweepReports.GroupResource()) {
+			reportsErr = nil
+		}
+	}
+	return advice.CheckUnreviewedSweep(c.Releases, c.freshReports(), reportsErr)
 }

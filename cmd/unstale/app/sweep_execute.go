@@ -78,12 +78,17 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 	var removed atomic.Int64
 	var agentsWarning sync.Once // comparing the texts would not do, because they include the age of a heartbeat
 	c.progress.Status("Verifying %s", printer.Describe(plan.Tally))
-	result.Targets, err = plan.Execute(c.cmd.Context(), sweep.ExecuteOptions{
+	ctx, stop := context.WithCancelCause(c.cmd.Context())
+	defer stop(nil)
+	result.Targets, err = plan.Execute(ctx, sweep.ExecuteOptions{
 		Undo:      undoLog,
 		BatchSize: o.batchSize,
 		BeforePass: func(ctx context.Context) {
 			if err := c.refreshAgents(ctx); err != nil && ctx.Err() == nil && c.agentsErr == nil {
 				agentsWarning.Do(func() { c.progress.Printf("Warning: %v", err) })
+			}
+			if err := o.checkAgents(c); err != nil { // a grace period can take an hour
+				stop(err)
 			}
 		},
 		Wait: c.countDown,
@@ -92,6 +97,9 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID type
 		},
 	})
 	c.progress.Clear()
+	if c.cmd.Context().Err() == nil {
+		o.stopped = context.Cause(ctx)
+	}
 	if closeErr := undoWriter.Close(); closeErr != nil {
 		c.progress.Printf("Warning: %v", closeErr) // not fatal, because each record has already been synced
 	}
@@ -156,7 +164,7 @@ func (o *sweepOptions) printResult(c *cluster, result *printer.Sweep, skipped []
 		out = cmd.ErrOrStderr()
 	}
 	printErr := printer.Print(out, o.output, result)
-	if err := errors.Join(printErr, cmd.Context().Err(), checkReports(result.Targets)); err != nil {
+	if err := errors.Join(printErr, cmd.Context().Err(), cmp.Or(o.stopped, checkReports(result.Targets))); err != nil {
 		return err
 	}
 

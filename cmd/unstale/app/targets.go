@@ -139,7 +139,9 @@ func (c *cluster) selectTargets(args []string) error {
 	}
 
 	if c.opts.configFile == "" {
-		_ = c.readAgents()
+		if err := c.readAgents(); len(c.agents.Reports()) == 0 {
+			c.releasesErr = errors.Unwrap(err)
+		}
 		c.Releases = c.opts.readReleases(c.cmd, c.agents.Reports()...)
 	}
 	c.Merge()

@@ -1,7 +1,17 @@
 package main
 
-// undoMutants cover the field managers of restored entries, null in the configuration, and the stored formats.
+// undoMutants cover what stops a sweep, the field managers of restored entries, null in the configuration, and the stored formats.
 var undoMutants = []mutant{
+	// The agents' limits and their pause.
+	{"sweep: --yes needs the agents' configuration", cli, "TestUnreviewedSweepNeedsTheAgentsLimits",
+		"diagnosis/advice/coverage.go", "r.Err != nil || !r.IsRead()", "!r.IsRead()"},
+	{"sweep: --yes needs the SweepReports", cli, "TestUnreviewedSweepNeedsTheAgentsLimits",
+		"diagnosis/advice/coverage.go", "if reportsErr != nil {", "if false {"},
+	{"sweep: --yes obeys a pause in the ConfigMap", cli, "TestUnreviewedSweepNeedsTheAgentsLimits",
+		"diagnosis/advice/coverage.go", "if r.Paused {", "if false {"},
+	{"sweep: a pause stops a running sweep", cli, "TestPauseStopsRunningSweep",
+		"cmd/unstale/app/sweep_execute.go", "\t\t\t\tstop(err)\n", ""},
+
 	// Field managers.
 	{"managers: a restored entry is given back", cli, "TestUndoGivesEntriesBack/finalizer",
 		"status/undo/plan.go", "restoreManagers(ctx, p.client, group)", ""},
