@@ -190,7 +190,6 @@ func TestInstallationGuide(t *testing.T) {
 	_, err := r.try(r.blocks(operationsGuide, "Stop removals")[0].Text)
 	c.kubectl(t, "uncordon", "node-1", "node-2")
 	expect(err)
-	r.editValues("config:\n", "config:\n  paused: true\n")
 	r.waitForMode(v1alpha1.Report)
 	c.syncConfigVolumes(t) // the owner of the widget has stopped, so the other agent need not take its time
 	c.waitForConfig(t, "the status to say PAUSED", func() error {
@@ -234,11 +233,14 @@ func TestInstallationGuide(t *testing.T) {
 	r.editValues("image:\n", "image:\n  tag: next\n")
 	r.run(upgrade[0].Text)
 	waitForReplacement()
+	if out := r.run(upgrade[1].Text); !strings.Contains(out, "UP-TO-DATE") || !strings.Contains(out, "PAUSED") {
+		t.Error("the check does not show the rollout, and that the upgrade has kept the pause")
+	}
 
 	// The next upgrade resumes removals, so the restored key needs protection. It enables node recovery too, which leaves the first
 	// DaemonSet with only two nodes, so that the dead one does stall its rollout.
 	r.run("kubectl annotate widget a unstale.dev/keep=true")
-	r.editValues("  paused: true\n", "  nodeRecovery: {confirm: Label, taint: {after: 5s}}\n")
+	r.editValues("config:\n", "config:\n  paused: false\n  nodeRecovery: {confirm: Label, taint: {after: 5s}}\n")
 	r.editValues("enforce: [widgets]", "enforce: [widgets, nodeRecovery]")
 	c.kubectl(t, "label", "node", dead.name(), config.RemovableLabel+"=true")
 	defer c.kubectl(t, "label", "node", dead.name(), config.RemovableLabel+"-")
@@ -250,10 +252,10 @@ func TestInstallationGuide(t *testing.T) {
 		}
 		return nil
 	})
-	if !strings.Contains(upgrade[1].Text, remedy) {
+	if !strings.Contains(upgrade[2].Text, remedy) {
 		t.Errorf("the guide's command lacks %s", remedy)
 	}
-	r.run(upgrade[1].Text)
+	r.run(upgrade[2].Text)
 	waitForReplacement()
 	r.waitForMode(v1alpha1.Enforce)
 
@@ -334,6 +336,25 @@ func TestStopWithoutHelm(t *testing.T) {
 	if left := bindings(); len(left) > 0 {
 		t.Errorf("these bindings are left:\n%s", strings.Join(left, "\n"))
 	}
+}
+
+// TestKeyRotationGuide runs the documented commands, and checks the Secret after each step. Package gossip tests the rotation itself.
+func TestKeyRotationGuide(t *testing.T) {
+	c := useCluster(t)
+	r := &reader{T: t, cluster: c, dir: t.TempDir()}
+	defer c.kubectl(t, "delete", "secret", "--namespace", "unstale", "my-gossip")
+	script := `save() { kubectl --namespace unstale get secret $1 -o "go-template={{index .data \"$2\" | base64decode}}" >$3; }
+save unstale-gossip token default
+`
+	for i, step := range r.blocks(operationsGuide, "Rotate the gossip key") {
+		script += fmt.Sprintf("%s\nsave my-gossip gossip.key step-%d\n", step.Text, i+1)
+	}
+	r.run(script)
+
+	keys := func(name string) []string { return strings.Fields(framework.ReadFile(t, filepath.Join(r.dir, name))) }
+	old, replacement := keys("default")[0], keys("step-3")[0]
+	framework.Equal(t, old == replacement, false)
+	framework.Equal(t, [][]string{keys("step-1"), keys("step-2"), keys("step-3")}, [][]string{{old, replacement}, {replacement, old}, {replacement}})
 }
 
 // TestReplacingStolenKey runs the documented commands as they are printed. They must replace all agents and the pruner with

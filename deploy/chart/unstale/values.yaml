@@ -11,7 +11,8 @@ config:
   # The presets and targets whose stale state is removed, such as [kured]. Everything else only reports.
   enforce: []
   # The emergency stop: true acts as an empty enforce list. A change of either setting restarts no pod.
-  paused: false
+  # If unset, an upgrade keeps a pause. So pass false only to resume, and do not leave it in a values file.
+  # paused: true
 
 # Minimum log level of the agents: debug, info, warn or error. Removals are logged at every level.
 logLevel: info

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -153,7 +154,8 @@ const (
 )
 
 // TestChartAndAgentAgree compares the chart with the agent, because each resolves enforce by itself. The chart must grant what
-// the agent's modes require. A name that the agent rejects must grant nothing.
+// the agent's modes require. It must reject a name that the agent rejects, unless that is built in or the agents are paused, and then
+// grant nothing for it.
 func TestChartAndAgentAgree(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -212,6 +214,11 @@ func TestChartAndAgentAgree(t *testing.T) {
 				if (agentErr == nil) != isAccepted {
 					t.Fatalf("got the error %v from the agent, want the list to be accepted: %t", agentErr, isAccepted)
 				}
+				isBuiltIn := slices.Contains([]string{"nodeRecovery", "conntrack", "service-backends", "host-local", "hns", "hns-sets"}, list)
+				if !isAccepted && !isBuiltIn && name != "paused" {
+					assertRejected(t, "config.enforce: "+strconv.Quote(strings.Trim(list, "'")), "config: {"+fields+"}")
+					return
+				}
 				objects := renderObjects(t, "config: {"+fields+"}")
 				if isAccepted {
 					assertTargetPermissions(t, objects, cfg, false)
@@ -269,13 +276,17 @@ func TestNotesSuggestNoLockBesideRecovery(t *testing.T) {
 }
 
 // TestEnforceMistakes verifies that the templates reject each mistake that could grant too much, because the hook can be skipped.
-// The error must say what to write. TestValidationHook has the names that grant nothing.
+// The error must say what to write.
 func TestEnforceMistakes(t *testing.T) {
 	const rename = "target kured has the name of an enabled preset, so config.enforce could not tell them apart; rename it"
 	for fields, wantErr := range map[string]string{
 		"presets: [kured], pause: true": "pause",                               // a misspelled stop
 		"enforce: ['*']":                "pass --set-json 'config.presets=[]'", // the detected presets
 		"enforce: ['*'], paused: true":  "requires an explicit config.presets",
+
+		"presets: [kured], enforce: [kured, kurd]":       `"kurd" is neither an enabled preset nor a configured target; those are ["kured","kured-lock"]`,
+		"presets: [longhorn], enforce: [longhorn]":       `"longhorn" can only report, because of reportOnly: true; remove it from this list`,
+		"presets: [longhorn], enforce: [longhorn-nodes]": `"longhorn-nodes" can only report`,
 
 		"presets: [kured], entries: [{name: kured, " + entryFields + "}]":            rename,
 		"presets: [kured], objects: [{name: kured, " + objectFields + "}]":           rename,

@@ -363,9 +363,7 @@ func TestValidationHook(t *testing.T) {
 		"gracePeriod: 61m":                  "gracePeriod",
 		"kernel: {hostLocalNetworks: [/a]}": "runtimeEndpoint",
 
-		"presets: [kured], enforce: [kured, kurd]":       `"kurd": is neither an enabled preset nor a configured target; the valid names are *, kured, kured-lock`,
-		"presets: [longhorn], enforce: [longhorn]":       `"longhorn": can only report, because of reportOnly: true; remove it from this list`,
-		"presets: [longhorn], enforce: [longhorn-nodes]": `"longhorn-nodes": can only report`,
+		"presets: [kured], enforce: [kured, conntrack]": `"conntrack": is neither an enabled preset nor a configured target; the valid names are *, kured, kured-lock`,
 	} {
 		manifests, err := Template(t, "config: {"+fields+"}")
 		if err != nil {

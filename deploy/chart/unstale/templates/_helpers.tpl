@@ -61,7 +61,7 @@ which is justified only for the jobs that need an agent on every node.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 enforce: []
-paused: false
+paused: {{ include "unstale.isPaused" . }}
 report: {}
 {{- if not (hasKey .Values.config "presets") }}
 presets: {{ include "unstale.detectedPresets" . }}
@@ -81,6 +81,18 @@ gossip:
   service: {namespace: {{ quote .Release.Namespace }}, name: {{ include "unstale.serviceName" . | quote }}}
   {{- end }}
 {{- end }}
+{{- end -}}
+
+{{/*
+unstale.isPaused returns config.paused. If that is unset, it returns what the installed ConfigMap says, so that only an explicit false
+resumes. Agents also pause if that is no longer YAML. The result is cached, so that all templates agree.
+*/}}
+{{- define "unstale.isPaused" -}}
+{{- if not (or (hasKey .Values.config "paused") (hasKey . "wasPaused")) -}}
+  {{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (include "unstale.fullname" .) | dig "data" "unstale.yaml" "" | fromYaml -}}
+  {{- $_ := set . "wasPaused" (or $installed.paused $installed.Error) -}}
+{{- end -}}
+{{- or .Values.config.paused .wasPaused | empty | not -}}
 {{- end -}}
 
 {{/* unstale.isPrivate returns "true" if its argument, a host:port address, is empty or on loopback, and otherwise nothing. */}}

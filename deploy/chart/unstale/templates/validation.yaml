@@ -1,6 +1,6 @@
 {{- /*
 Rejects the values that only the chart cannot support, and those that would grant more than the user has reviewed, because hooks
-can be skipped. The schema and validate-job.yaml check the rest, such as the names in config.enforce.
+can be skipped. The schema and validate-job.yaml check the rest.
 */}}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- $config := $settings.config }}
@@ -21,6 +21,28 @@ can be skipped. The schema and validate-job.yaml check the rest, such as the nam
 {{- if has .name $config.presets }}
 {{- fail (printf "target %s has the name of an enabled preset, so config.enforce could not tell them apart; rename it" .name) }}
 {{- end }}
+{{- end }}
+
+{{- /*
+A wrong name in config.enforce must fail here, because a failed hook leaves a revision that a rollback would install. A pause must work
+even so. The Job checks whether the built-in names are enabled.
+*/}}
+{{- $presets := .Files.Get "files/presets.yaml" | fromYaml }}
+{{- $valid := list }}
+{{- $reportOnly := list }}
+{{- range concat $settings.entries $settings.objects (($config.kernel).ipsets | default list) (($config.kernel).bpfMaps | default list) }}
+  {{- if .reportOnly }}{{ $reportOnly = append $reportOnly .name }}{{ else }}{{ $valid = append $valid .name }}{{ end }}
+{{- end }}
+{{- range $preset := $config.presets }}
+  {{- range index $presets $preset "names" }}
+    {{- if has . $reportOnly }}{{ $reportOnly = append $reportOnly $preset }}{{ else }}{{ $valid = concat $valid (list . $preset) }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- range without $config.enforce "*" "nodeRecovery" "conntrack" "service-backends" "host-local" "hns" "hns-sets" }}
+  {{- if or $config.paused (has . $valid) }}
+  {{- else if has . $reportOnly }}{{ fail (printf "config.enforce: %q can only report, because of reportOnly: true; remove it from this list" .) }}
+  {{- else }}{{ fail (printf "config.enforce: %q is neither an enabled preset nor a configured target; those are %s" . ($valid | uniq | sortAlpha | toJson)) }}
+  {{- end }}
 {{- end }}
 
 {{- /* The policy of such a target and the policy for node recovery's taint would each deny what the other allows. */}}
