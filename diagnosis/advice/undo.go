@@ -57,7 +57,7 @@ func ReviewObjects(names []string, flags UndoFlags) (stayInPlan bool, warning st
 // WarnOfAgents returns a warning if running agents would remove again what the plan restores, or if reportsErr leaves that open.
 // It calls isLive only if they enforce a target.
 func WarnOfAgents(plan *undo.Plan, reports []*v1alpha1.SweepReport, reportsErr error, now kube.Time, isLive func(node string) bool) []string {
-	if len(undo.InState(plan.Changes(), undo.Pending)) == 0 {
+	if !plan.HasPending() {
 		return nil
 	}
 	remedy := "pause them first"

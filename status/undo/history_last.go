@@ -31,16 +31,27 @@ func LastRemovalTime(ctx context.Context, client *kube.Client, report string) (l
 }
 
 // LastRecordTime returns the time of the newest record of a node with the given reason, in the history of any release, or zero
-// if there is none. It skips damaged Removals.
+// if there is none.
 func LastRecordTime(ctx context.Context, client *kube.Client, node string, reason verdict.Reason) (last time.Time, err error) {
-	opts := metav1.ListOptions{LabelSelector: v1alpha1.ReasonLabel + "=" + string(reason), Limit: removalPageSize}
-	err = kube.Each(ctx, client, removals, opts, func(r *encodedRemoval) error {
+	err = EachRecord(ctx, client, v1alpha1.ReasonLabel+"="+string(reason), time.Time{}, func(record *status.UndoRecord) {
+		if record.Node == node && record.Time.After(last) {
+			last = record.Time
+		}
+	})
+	return last, err
+}
+
+// EachRecord calls fn with the records since a time, in the Removals that match a label selector. It skips damaged Removals.
+func EachRecord(ctx context.Context, client *kube.Client, selector string, since time.Time, fn func(*status.UndoRecord)) error {
+	return kube.Each(ctx, client, removals, metav1.ListOptions{LabelSelector: selector, Limit: recordsPart.pageSize}, func(r *encodedRemoval) error {
+		if r.Metadata.CreationTimestamp.Time.Before(since) {
+			return nil
+		}
 		_ = decodeRecords(r.Records, func(record *status.UndoRecord, _ int) {
-			if record.Node == node && record.Time.After(last) {
-				last = record.Time
+			if !record.Time.Before(since) {
+				fn(record)
 			}
 		})
 		return nil
 	})
-	return last, err
 }

@@ -35,11 +35,13 @@ type historyPart struct {
 	// maxRecentBytes applies instead to the Removals of the last hour, so that a large cleanup does not expire its own backups.
 	// etcd has room for those, because their objects have just left it.
 	maxRecentBytes int
+	// pageSize lets a slow link read a page of whole Removals within the timeout of one request.
+	pageSize int64
 }
 
 var (
-	recordsPart = historyPart{selector: v1alpha1.ReasonLabel + "!=" + v1alpha1.ReasonBackup, maxBytes: 32 << 20, maxRecentBytes: 32 << 20}
-	backupsPart = historyPart{selector: v1alpha1.ReasonLabel + "=" + v1alpha1.ReasonBackup, maxBytes: 64 << 20, maxRecentBytes: 256 << 20}
+	recordsPart = historyPart{selector: v1alpha1.ReasonLabel + "!=" + v1alpha1.ReasonBackup, maxBytes: 32 << 20, maxRecentBytes: 32 << 20, pageSize: 50}
+	backupsPart = historyPart{selector: v1alpha1.ReasonLabel + "=" + v1alpha1.ReasonBackup, maxBytes: 64 << 20, maxRecentBytes: 256 << 20, pageSize: 10}
 )
 
 // RemovalSelector returns the label selector for the Removals of the named SweepReport, without the backups.

@@ -56,9 +56,6 @@ type encodedRemoval struct {
 	Records  string            `json:"records"`
 }
 
-// removalPageSize limits a page of Removals to 70 MB.
-const removalPageSize = 50
-
 // ReadHistory returns the records since a time that selects accepts, from the Removals of the named SweepReport. It returns an
 // error only if they cannot be listed. A cluster without their CRD has an empty history.
 //
@@ -208,7 +205,7 @@ func (r *historyReader) read(
 		selectedBytes int
 	)
 	opts := part.listOptions(r.report)
-	opts.Limit = removalPageSize
+	opts.Limit = part.pageSize
 	err := kube.Each(ctx, r.client, removals, opts, func(removal *encodedRemoval) error {
 		if !opens(&removal.Metadata) {
 			return nil

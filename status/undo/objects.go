@@ -38,9 +38,8 @@ var generatedMetadata = []string{
 	"deletionTimestamp", "deletionGracePeriodSeconds",
 }
 
-// withoutGeneratedFields returns a copy of obj without the fields that are specific to the deleted object.
-func withoutGeneratedFields(obj *unstructured.Unstructured) *unstructured.Unstructured {
-	obj = obj.DeepCopy()
+// removeGeneratedFields removes the fields that are specific to the deleted object.
+func removeGeneratedFields(obj *unstructured.Unstructured) {
 	for _, field := range generatedMetadata {
 		unstructured.RemoveNestedField(obj.Object, "metadata", field)
 	}
@@ -66,7 +65,6 @@ func withoutGeneratedFields(obj *unstructured.Unstructured) *unstructured.Unstru
 			unstructured.RemoveNestedField(obj.Object, "spec", "template", "metadata", "labels", label)
 		}
 	}
-	return obj
 }
 
 // isIncomplete reports whether undo created obj for the change, but has not finished restoring obj.
@@ -75,11 +73,12 @@ func isIncomplete(c *restoration, obj *unstructured.Unstructured) bool {
 }
 
 func hasContent(obj, manifest *unstructured.Unstructured) bool {
-	got, want := withoutGeneratedFields(obj), withoutGeneratedFields(manifest)
+	got := obj.DeepCopy()
+	removeGeneratedFields(got)
 	if isFinishedJob(manifest) {
-		keepFromRunning(got)
+		keepFromRunning(got, manifest.Object["status"])
 	}
-	return equality.Semantic.DeepEqual(got.Object, want.Object)
+	return equality.Semantic.DeepEqual(got.Object, manifest.Object)
 }
 
 // isFinishedJob also covers a Job whose result is decided, but whose pods are still terminating.
@@ -92,9 +91,10 @@ func isFinishedJob(obj *unstructured.Unstructured) bool {
 	})
 }
 
-// keepFromRunning hides a Job from its controller, which would start it before its status is restored. Before 1.32, Kubernetes drops
-// managedBy, so the Job is also suspended.
-func keepFromRunning(job *unstructured.Unstructured) {
+// keepFromRunning gives a Job its status, and hides it from its controller, which would start it before that is restored. Before 1.32,
+// Kubernetes drops managedBy, so the Job is also suspended.
+func keepFromRunning(job *unstructured.Unstructured, status any) {
+	job.Object["status"] = status
 	if spec, ok := job.Object["spec"].(map[string]any); ok {
 		spec["suspend"], spec["managedBy"] = true, "unstale.dev/finished"
 	}
@@ -102,29 +102,26 @@ func keepFromRunning(job *unstructured.Unstructured) {
 
 // newManifest returns the object to create for the latest record.
 func (c *restoration) newManifest() *unstructured.Unstructured {
-	saved, _ := decodeObject(c.sources[0].Manifest) // the record was validated
-	obj := withoutGeneratedFields(saved)
-	if isFinishedJob(saved) {
-		obj.Object["status"] = saved.Object["status"]
-		keepFromRunning(obj)
+	obj, _ := decodeObject(c.sources[0].Manifest) // the record was validated
+	isFinished, savedStatus := isFinishedJob(obj), obj.Object["status"]
+	removeGeneratedFields(obj)
+	if isFinished {
+		keepFromRunning(obj, savedStatus)
 	}
 	return obj
 }
 
-// planObject compares a deleted object with the cluster. It either sets c.Manifest, or marks the change as Unchanged.
+// planObject compares a deleted object with the cluster, and marks the change as Unchanged if it is there.
 func planObject(ctx context.Context, client *kube.Client, c *restoration) error {
-	want := c.newManifest()
 	current := &unstructured.Unstructured{}
 	err := client.Get(ctx, c.Object.Ref(), current)
 	switch {
 	case kube.IsNotFound(err):
-		c.Manifest = mustMarshal(want.Object)
 	case err != nil:
 		return err
 	case isIncomplete(c, current):
-		c.Manifest = mustMarshal(want.Object)
 		c.addNote("an interrupted restoration is completed")
-	case current.GetUID() == c.Object.UID, hasContent(current, want):
+	case current.GetUID() == c.Object.UID, hasContent(current, c.newManifest()):
 		c.State = Unchanged
 	default:
 		return errObjectConflict

@@ -25,7 +25,8 @@ func TestDeploymentIsRestoredWithoutControllerState(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	got := mustMarshal(withoutGeneratedFields(saved).Object)
+	removeGeneratedFields(saved)
+	got := mustMarshal(saved.Object)
 	want := `{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"a","ownerReferences":[{"name":"b"}]},"spec":{"replicas":1}}`
 	framework.Equal(t, string(got), want)
 }

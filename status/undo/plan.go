@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
@@ -26,6 +27,8 @@ const (
 	fieldManager = "unstale-undo"
 	// parallelObjects limits the requests in flight.
 	parallelObjects = 16
+	// maxDecodedBytes limits the JSON that they have decoded at once, which can take fifty times its size.
+	maxDecodedBytes = 4 << 20
 	// groupsPerCheck limits the writes that rely on one check of a CRD's versions.
 	groupsPerCheck = 200
 )
@@ -155,7 +158,8 @@ func (c *restoration) fail(err error) {
 
 // Plan is a set of changes for a user to review.
 type Plan struct {
-	// Skipped is the number of records without content. Those are actions on Nodes, and deletions without a backup.
+	// Skipped is the number of records without content. Those are actions on Nodes, and deletions without a backup, unless the
+	// object exists again.
 	Skipped int
 
 	changes []*restoration
@@ -166,10 +170,16 @@ type Plan struct {
 func (p *Plan) Changes() []*Change {
 	changes := make([]*Change, len(p.changes))
 	for i, c := range p.changes {
+		if c.createsObject() && c.Manifest == nil { // not before, because a plan can drop hundreds of megabytes of objects
+			c.Manifest = mustMarshal(c.newManifest().Object)
+		}
 		changes[i] = c.Change
 	}
 	return changes
 }
+
+// HasPending reports whether Apply would write anything.
+func (p *Plan) HasPending() bool { return len(p.pendingGroups()) > 0 }
 
 // IsRestorable reports whether a record has the content that was removed.
 func IsRestorable(record status.UndoRecord) bool {
@@ -181,7 +191,7 @@ func IsRestorable(record status.UndoRecord) bool {
 func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoRecord, opts Options) *Plan {
 	restorable := slices.DeleteFunc(slices.Clone(records), func(r status.UndoRecord) bool { return !IsRestorable(r) })
 	client = client.WithFieldManager(fieldManager).WithoutRateLimit()
-	p := &Plan{changes: collectChanges(restorable, &opts), Skipped: len(records) - len(restorable), client: client}
+	p := &Plan{changes: collectChanges(restorable, &opts), client: client}
 	inParallel(p.pendingGroups(), func(group []*restoration) {
 		first := group[0]
 		if !first.restoresObject() {
@@ -194,7 +204,30 @@ func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoReco
 			first.addNote(noteUnconfirmed)
 		}
 	})
+	p.addWithoutContent(ctx, slices.DeleteFunc(slices.Clone(records), IsRestorable), &opts)
 	return p
+}
+
+// addWithoutContent counts each of the records as skipped, or as unchanged if its object exists again.
+func (p *Plan) addWithoutContent(ctx context.Context, records []status.UndoRecord, opts *Options) {
+	var deletions [][]*restoration
+	seen := sets.New[status.ObjectRef]() // an agent logs each attempt
+	for _, record := range records {
+		deletes := func(t status.Target) bool { return t.Objects != nil && t.Resource == record.Object.Ref().Resource }
+		if record.ClusterUID != opts.ClusterUID || !slices.ContainsFunc(opts.Targets, deletes) {
+			p.Skipped++
+		} else if !seen.Has(record.Object) {
+			seen.Insert(record.Object)
+			deletions = append(deletions, []*restoration{{Change: &Change{Object: record.Object, Node: record.Node, Time: record.Time}}})
+		}
+	}
+	inParallel(deletions, func(group []*restoration) {
+		if _, err := p.client.GetMetadata(ctx, group[0].Object.Ref()); err == nil {
+			group[0].State = Unchanged
+		}
+	})
+	existing := slices.DeleteFunc(slices.Concat(deletions...), func(c *restoration) bool { return c.State != Unchanged })
+	p.changes, p.Skipped = append(p.changes, existing...), p.Skipped+len(deletions)-len(existing)
 }
 
 // Apply writes the pending changes, and sets their state to Restored or Failed. It can be repeated after any failure.
@@ -231,6 +264,7 @@ func (p *Plan) Apply(ctx context.Context) {
 func inParallel(groups [][]*restoration, fn func(group []*restoration)) {
 	var workers errgroup.Group
 	workers.SetLimit(parallelObjects)
+	decoded := semaphore.NewWeighted(maxDecodedBytes)
 	for len(groups) > 0 {
 		n := 1
 		for n < len(groups) && groups[n][0].Object.Ref().String() == groups[0][0].Object.Ref().String() { // in any version
@@ -238,7 +272,14 @@ func inParallel(groups [][]*restoration, fn func(group []*restoration)) {
 		}
 		ofObject := groups[:n]
 		groups = groups[n:]
+		size := 0
+		for _, c := range slices.Concat(ofObject...) {
+			bytes, _ := c.size()
+			size = min(size+bytes, maxDecodedBytes)
+		}
+		_ = decoded.Acquire(context.Background(), int64(size)) // it cannot fail, and the workers end if their context does
 		workers.Go(func() error {
+			defer decoded.Release(int64(size))
 			for _, group := range ofObject {
 				fn(group)
 			}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"syscall"
@@ -16,7 +15,6 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -111,17 +109,8 @@ spec: {nodeName: %s, terminationGracePeriodSeconds: 31536000, containers: [{name
 		})
 	}
 
-	status := framework.ReadFile(t, fmt.Sprintf("/proc/%d/status", cmd.Process.Pid))
-	_, peak, _ := strings.Cut(status, "VmHWM:")
-	var kiB int
-	if _, err := fmt.Sscan(peak, &kiB); err != nil {
-		t.Fatalf("the agent has exited; log:\n%.5000s", process.log.String())
-	}
-	t.Logf("peak RSS: %d MiB", kiB>>10)
-	build, _ := debug.ReadBuildInfo()
-	hasShadowMemory := slices.Contains(build.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
-	if kiB<<10 > chartMemoryLimit && !hasShadowMemory {
-		t.Errorf("got a peak RSS of %d MiB, want at most %d MiB", kiB>>10, chartMemoryLimit>>20)
+	if peak := peakMemory(t, cmd.Process.Pid); peak > chartMemoryLimit && !isRaceBuild() {
+		t.Errorf("got a peak RSS of %d MiB, want at most %d MiB", peak>>20, chartMemoryLimit>>20)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime/debug"
 	"slices"
 	"sync"
 	"time"
@@ -25,6 +26,9 @@ import (
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/undo"
 )
+
+// historyMemoryLimit leaves room for the largest selection from a history, and keeps the process under 1 GB.
+const historyMemoryLimit = 700 << 20
 
 type undoOptions struct {
 	targetOptions
@@ -109,6 +113,7 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		selected.Releases = o.readReleases(cmd, reports...)
 	}
 	if !hasFile {
+		debug.SetMemoryLimit(min(debug.SetMemoryLimit(-1), historyMemoryLimit)) // or the heap grows to twice what is in use
 		history, warnings := advice.ChooseHistory(cfg.Report.Name, selected.Releases)
 		if input, err = o.readHistory(cmd.Context(), client, history, reports, filter); err != nil {
 			return err
@@ -162,6 +167,7 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 	review.Warnings = slices.Concat(input.problems.Messages(), input.warnings, advice.WarnOfAgents(plan, reports, reportsErr, client.Now(), isLive))
 	if !hasFile {
 		o.reviewObjects(cmd, plan, &review)
+		plan.LimitOutput()
 	}
 	review.Changes, review.Skipped = plan.Changes(), plan.Skipped
 	return o.confirmAndApply(cmd, plan, &review, input.problems.Count, missingErr)
@@ -283,6 +289,11 @@ func (o *undoOptions) readHistory(
 			phrase.Count(history.Unconfirmed, "attempt")))
 	}
 
+	if len(input.records) > 0 || filter.outsideNamespace == 0 {
+		input.warnings = append(input.warnings,
+			"if an agent has crashed, the last entries that it removed are only in its log; see docs/tasks/undo-removals.md#restore-from-a-log")
+	}
+
 	// If there is nothing to restore, and --namespace does not explain that, say where else the removal may be recorded.
 	if filter.outsideNamespace > 0 || slices.ContainsFunc(input.records, undo.IsRestorable) {
 		return input, nil
@@ -293,9 +304,7 @@ func (o *undoOptions) readHistory(
 	if history.HasEarlier {
 		input.warnings = append(input.warnings, "the history also has earlier records; to include them, pass a longer --since")
 	}
-	input.warnings = append(input.warnings,
-		"the history does not have the removals of a sweep; to restore those, pass its undo file instead of --since",
-		"if an agent has crashed, the last entries that it removed are only in its log; see docs/tasks/undo-removals.md#restore-from-a-log")
+	input.warnings = append(input.warnings, "the history does not have the removals of a sweep; to restore those, pass its undo file instead of --since")
 	return input, nil
 }
 

@@ -1,8 +1,12 @@
 package app
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
+	"io"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -119,4 +123,49 @@ func TestForgedBackupStaysWithinTargets(t *testing.T) {
 	}
 	f.createBackup(forged...)
 	startInTerminal(t, f.command("undo", "--since=1h", "--create-objects")).wait().expect(t, exitFailed, "no target allows", "0 to restore")
+}
+
+// TestUndoOfLogSkipsRestoredObjects has a log with each deletion twice, as after a retry.
+func TestUndoOfLogSkipsRestoredObjects(t *testing.T) {
+	f := newFixture(t)
+	_, records := f.deleteWidgets(2)
+	complete := f.writeRecords(records...)
+	for i := range records {
+		records[i].Manifest = nil
+	}
+	log := f.writeRecords(slices.Concat(records, records)...)
+	f.run("undo", log, "--yes").expect(t, exitFailed, "0 unchanged, 2 cannot be restored")
+	f.run("undo", complete, "--yes", "--create-objects").expect(t, exitOK, "2 restored")
+	f.run("undo", log, "--yes").expect(t, exitOK, "2 unchanged, 0 cannot be restored")
+}
+
+// TestUndoBoundsItsMemory has 16 backups that take a few kilobytes each in the cluster, and a hundred megabytes once they are decoded.
+// Half of the objects exist, so that undo compares them.
+func TestUndoBoundsItsMemory(t *testing.T) {
+	if isRaceBuild() {
+		t.Skip("the race detector multiplies the memory")
+	}
+	f := newFixture(t)
+	crd, records := f.deleteWidgets(16)
+	for i, record := range records {
+		record.Manifest = bytes.Replace(record.Manifest, []byte(`"spec":{`), []byte(`"spec":{"list":[`+strings.Repeat("{},", 1_390_000)+`{}],`), 1)
+		f.createBackup(record)
+		if i%2 == 0 {
+			f.applyWidget(crd, record.Object.Name, "")
+		}
+	}
+	cmd := f.command("undo", "--since=1h", "--create-objects", "--dry-run")
+	stdout, err := cmd.StdoutPipe()
+	if err := errors.Join(err, cmd.Start()); err != nil {
+		t.Fatal(err)
+	}
+	// The output is written last, and does not fit in the pipe, so the process is still there.
+	stdout.Read(make([]byte, 1))
+	if peak := peakMemory(t, cmd.Process.Pid); peak > 900<<20 {
+		t.Errorf("got a peak RSS of %d MiB, want less than 1 GB", peak>>20)
+	}
+	text, _ := io.ReadAll(stdout)
+	cmd.Wait()
+	result{stdout: string(text[max(len(text)-10_000, 0):]), code: cmd.ProcessState.ExitCode()}.
+		expect(t, exitFailed, "has different content", "too much to print", "1 to restore")
 }

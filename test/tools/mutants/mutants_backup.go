@@ -58,5 +58,5 @@ var backupMutants = []mutant{
 	{"backup: an entry that the history cannot hold stays", sweep, "TestLargeEntries/incompressible",
 		"status/entries/store.go", "item.Bytes < 100<<10", "true"},
 	{"backup: a finished Job does not run again", cli, "TestUndoDoesNotRunFinishedJob",
-		"status/undo/objects.go", "\t\tkeepFromRunning(obj)\n", ""},
+		"status/undo/objects.go", "\t\tkeepFromRunning(obj, savedStatus)\n", "\t\t_ = savedStatus\n"},
 }
