@@ -10,6 +10,8 @@ const (
 	CheckPodNetwork = "A Node that returns can be Ready with a broken pod network, so test and repair it as the linked page says."
 	// ReturnedNodeURL links to the steps that test and repair the pod network of a Node that was deleted, and has registered again.
 	ReturnedNodeURL = "https://github.com/unstale/unstale/blob/main/docs/troubleshooting/dead-nodes.md#a-deleted-node-has-returned"
+	// DeletedByMistakeURL links to the steps that save the state of a running machine whose Node was deleted.
+	DeletedByMistakeURL = "https://github.com/unstale/unstale/blob/main/docs/troubleshooting/dead-nodes.md#a-node-was-deleted-by-mistake"
 )
 
 // entryHelp follows the order of the rules in packages sweep and objects.

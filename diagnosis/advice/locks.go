@@ -24,6 +24,7 @@ const noBadUpdateAwaits = "no bad update awaits the next node, because the lock 
 
 // WarningsFor returns a.Warnings, and those of the locks that enforcing agents could release, now or later. That includes the lock of a
 // Node that is down, because the next step can be to delete it, and an unverified lock, because the agents may have seen its Node.
+// It also warns of other stale state that they will remove.
 func (a *Adviser) WarningsFor(node *scan.Node) []string {
 	w := warnings(slices.Clone(a.Warnings))
 	for _, item := range node.Items {
@@ -32,8 +33,19 @@ func (a *Adviser) WarningsFor(node *scan.Node) []string {
 		if item.IsLock && isHolderLost && !isLeftAlone {
 			a.warnOfRelease(&w, item.Target, item.Kind)
 		}
+		if !item.IsLock && item.Class == v1alpha1.Stale && !item.NeedsNodeFlag && a.isEnforced(item.Target) {
+			w.add("the agents are about to remove this node's state themselves; if its Node was deleted by mistake, " +
+				"restart its kubelet or pause the agents now; see " + verdict.DeletedByMistakeURL)
+		}
 	}
 	return w
+}
+
+func (a *Adviser) isEnforced(target string) bool {
+	return slices.ContainsFunc(a.Reports, func(report *v1alpha1.SweepReport) bool {
+		t := report.Status.Target(target)
+		return t != nil && t.Mode == v1alpha1.Enforce
+	})
 }
 
 // warnOfRelease says how to stop the agents from releasing a lock, unless the cluster has none. kind is that of the object with the lock.

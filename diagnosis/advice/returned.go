@@ -2,9 +2,14 @@ package advice
 
 import (
 	"fmt"
+	"slices"
+	"time"
 
+	"github.com/unstale/unstale/api/v1alpha1"
 	"github.com/unstale/unstale/api/verdict"
+	"github.com/unstale/unstale/diagnosis/scan"
 	"github.com/unstale/unstale/diagnosis/stuck"
+	"github.com/unstale/unstale/status"
 )
 
 // ForReturnedNode returns the advice to test the pod network of a Node that is younger than pods on it. It is no next step,
@@ -20,4 +25,35 @@ func ForReturnedNode(n *stuck.Node) []Advice {
 	}
 	return []Advice{{Text: "This Node is younger than " + pods + ", so an earlier Node of this name was deleted. " +
 		verdict.CheckPodNetwork + " " + verdict.ReturnedNodeURL}}
+}
+
+// returnWindow is how long a Node counts as new, and how long before its creation an earlier Node of its name may have lost its state.
+const returnWindow = 24 * time.Hour
+
+// MayHaveReturned reports whether it is worth searching the history for what a Node has lost, and from when. That takes seconds, and
+// would offer a new machine the state of its predecessor, so it is only for a Node that is up and new.
+func MayHaveReturned(n *stuck.Node, now time.Time) (since time.Time, ok bool) {
+	return n.Created.Add(-returnWindow), !n.State.IsDown() && now.Sub(n.Created) < returnWindow
+}
+
+// IsStillMissing reports whether a record of a node's name is about state that was removed while that Node was gone, and is not back.
+func IsStillMissing(node *scan.Node, record *status.UndoRecord) bool {
+	const margin = time.Minute // for the agent's clock, and for a write that was under way
+	if record.Target == v1alpha1.RecoveryTarget || record.Time.After(node.Created.Add(margin)) {
+		return false
+	}
+	ref := record.Object.Ref()
+	return !slices.ContainsFunc(node.Items, func(item scan.Item) bool {
+		hasPath := len(record.Entries) == 0 || item.Path == record.Entries[0].Path
+		return hasPath && item.Resource == ref.Resource.GroupResource().String() && item.Namespace == ref.Namespace && item.Name == ref.Name
+	})
+}
+
+// ForMissingState returns the advice to run the given undo commands.
+func ForMissingState(commands []string) []Advice {
+	if len(commands) == 0 {
+		return nil
+	}
+	return []Advice{{Commands: commands, Text: "The agents removed state under this name before this Node registered, and it has not come back. " +
+		"Restore it only if this is the same machine:"}}
 }

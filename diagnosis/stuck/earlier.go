@@ -35,7 +35,7 @@ func (c *cluster) unfinishedPods(yield func(*node, *pod) bool) {
 }
 
 func (c *cluster) predatesNode(p *pod) bool {
-	return !p.started.IsZero() && p.started.Before(c.nodes[p.node].created)
+	return !p.started.IsZero() && p.started.Before(c.nodes[p.node].Created)
 }
 
 // markOlderPods sets Node.OlderPods. A static pod can start before its Node registers. The start time comes from the node's clock,
@@ -43,7 +43,7 @@ func (c *cluster) predatesNode(p *pod) bool {
 func (c *cluster) markOlderPods() {
 	for n, p := range c.unfinishedPods {
 		isStatic := p.mirror || p.controller == nodeKind
-		isOlder := c.predatesNode(p) && p.created.Before(n.created) && p.scheduled.Before(n.created)
+		isOlder := c.predatesNode(p) && p.created.Before(n.Created) && p.scheduled.Before(n.Created)
 		if isOlder && !isStatic && !p.hostNetwork {
 			n.OlderPods = append(n.OlderPods, "Pod "+p.namespace+"/"+p.name)
 		}

@@ -50,7 +50,7 @@ func TestPodsOfEarlierNodes(t *testing.T) {
 			c := cluster{nodes: map[string]*node{}, pods: map[string][]*pod{}}
 			for _, text := range tc.nodes {
 				cidrs, pods, _ := strings.Cut(text, ": ")
-				n := &node{Node: Node{Name: text}, created: created, addresses: []netip.Addr{netip.MustParseAddr("172.16.0.1")}}
+				n := &node{Name: text, Created: created, addresses: []netip.Addr{netip.MustParseAddr("172.16.0.1")}}
 				c.nodes[text] = n
 				for cidr := range strings.FieldsSeq(strings.ReplaceAll(cidrs, ",", " ")) {
 					n.podCIDRs = append(n.podCIDRs, netip.MustParsePrefix(cidr))
@@ -102,7 +102,7 @@ func TestOlderPods(t *testing.T) {
 		"finished":                     {pod: pod{created: before, started: before, phase: corev1.PodFailed}},
 	} {
 		tc.pod.node = "n"
-		c := cluster{nodes: map[string]*node{"n": {created: created}}, pods: map[string][]*pod{"n": {&tc.pod}}}
+		c := cluster{nodes: map[string]*node{"n": {Created: created}}, pods: map[string][]*pod{"n": {&tc.pod}}}
 		if c.markOlderPods(); (len(c.nodes["n"].OlderPods) > 0) != tc.want {
 			t.Errorf("%s: got %v", name, c.nodes["n"].OlderPods)
 		}

@@ -232,7 +232,6 @@ type node struct {
 	selected                   bool // its labels are in scope
 	runsAPIServer, runsEtcd    bool
 	hostname, zone, systemUUID string
-	created                    time.Time
 	outOfService               []corev1.Taint // the taints with that key
 	podCIDRs                   []netip.Prefix
 	addresses                  []netip.Addr
@@ -246,8 +245,8 @@ func (c *cluster) newNode(in *corev1.Node, selected bool) *node {
 		hostname:   cmp.Or(in.Labels[corev1.LabelHostname], in.Name),
 		zone:       in.Labels[corev1.LabelTopologyZone],
 		systemUUID: in.Status.NodeInfo.SystemUUID,
-		created:    in.CreationTimestamp.Time,
 	}
+	n.Created = in.CreationTimestamp.Time
 	n.Parked, n.Karpenter = document.IsKept(in.Annotations), slices.Contains(in.Finalizers, KarpenterFinalizer)
 	role := kube.ControlPlaneRole(in.Labels)
 	n.ControlPlane, n.HasControlPlaneRole = role != "", role != ""
@@ -264,7 +263,7 @@ func (c *cluster) newNode(in *corev1.Node, selected bool) *node {
 	}
 	for _, condition := range in.Status.Conditions {
 		if condition.Type == corev1.NodeReady {
-			n.Ready = Condition{Status: condition.Status, Since: cmp.Or(condition.LastTransitionTime.Time, n.created), Message: condition.Message}
+			n.Ready = Condition{Status: condition.Status, Since: cmp.Or(condition.LastTransitionTime.Time, n.Created), Message: condition.Message}
 		}
 	}
 	for _, taint := range in.Spec.Taints {

@@ -134,6 +134,8 @@ type Facts struct {
 	Karpenter     bool   // it has KarpenterFinalizer
 	Machine       string // its Machine, as NAMESPACE/NAME
 	OpenShift     bool   // that Machine belongs to OpenShift, and not to Cluster API
+	// Created is when the Node last registered.
+	Created time.Time
 	// HasControlPlaneRole is true if a role label shows ControlPlane. Agents recognize a member in no other way.
 	HasControlPlaneRole bool
 	// MayServeAPI is true for a control plane Node that is down or terminating, unless the other working machines are a majority.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -185,6 +186,35 @@ func TestWhyNamesNodeRecovery(t *testing.T) {
 	f.run("why", deleted).expect(t, exitOK, attribution, "2026-07-01T12:00:00Z")
 	f.run("why", tainted).expect(t, exitOK).expectAbsent(t, attribution)
 	f.run("why", f.nodes[0]).expect(t, exitOK).expectAbsent(t, attribution) // it has registered again
+}
+
+// TestWhyLeadsToUndo removes the state of a Node, which then registers again, and runs the printed command.
+func TestWhyLeadsToUndo(t *testing.T) {
+	f := newFixture(t)
+	node, other := apiserver.Unique("returned"), apiserver.Unique("new")
+	f.addKeys(node)
+	f.setReport(f.nodes[0], 0, v1alpha1.TargetStatus{Name: "nri", Result: v1alpha1.Result{Mode: v1alpha1.Report}})
+	const imminent = "the agents are about to remove"
+	why := func(name string) result { return f.run("why", name, "-n", f.namespace).expect(t, exitOK) }
+	why(node).expectAbsent(t, imminent)
+	f.setReport(f.nodes[0], 0, v1alpha1.TargetStatus{Name: "nri", Result: v1alpha1.Result{Mode: v1alpha1.Enforce}})
+	why(node).expect(t, exitOK, imminent, "pause the agents")
+	why(f.nodes[0]).expectAbsent(t, imminent)
+
+	records := f.sweepToRecords()
+	record := records[slices.IndexFunc(records, func(r status.UndoRecord) bool { return r.Node == node })]
+	tooEarly, tooLate := record, record
+	record.Time = time.Now().Add(-5 * time.Hour)
+	tooEarly.Node, tooEarly.Time = other, time.Now().Add(-25*time.Hour)
+	tooLate.Node, tooLate.Time = other, time.Now().Add(time.Hour) // as with clearOnStop
+	f.saveHistory(func(h *undo.History) { h.Add(verdict.NodeNotFound, record, tooEarly, tooLate) })
+	why(node).expectAbsent(t, " undo ")
+	f.server.CreateNodes(t, node, other)
+	why(other).expectAbsent(t, " undo ")
+
+	commands := why(node).expect(t, exitOK, "only if this is the same machine").suggestions(t)
+	runCLI(t, append(commands[0], "--yes")...).expect(t, exitOK, "1 restored", "only in its log").expectAbsent(t, "pause them")
+	why(node).expectAbsent(t, " undo ")
 }
 
 func TestUndoSinceUsage(t *testing.T) {

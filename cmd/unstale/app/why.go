@@ -1,8 +1,11 @@
 package app
 
 import (
+	"fmt"
+	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -10,8 +13,11 @@ import (
 	"github.com/unstale/unstale/agent/noderecovery"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/diagnosis/advice"
+	"github.com/unstale/unstale/diagnosis/scan"
+	"github.com/unstale/unstale/diagnosis/selection"
 	"github.com/unstale/unstale/diagnosis/stuck"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/undo"
 )
@@ -66,7 +72,7 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 	adviser, found := c.adviser(), result.Nodes[0]
 	why := &printer.Why{Scan: o.newOutput(c, "Why", result, adviser.WarningsFor(found)), Node: node}
 	why.Advice, why.Recovery = adviser.ForLeftovers(result, node), adviser.AnnounceFor(found)
-	why.Advice = append(advice.ForReturnedNode(&found.Node), why.Advice...)
+	why.Advice = slices.Concat(advice.ForReturnedNode(&found.Node), advice.ForMissingState(c.suggestUndo(found, why.Now)), why.Advice)
 	if found.State == stuck.Deleted || found.State == stuck.NotFound {
 		// The answer is complete without this, so it does not matter if the user may not read the history.
 		why.RecoveryDeletionTime, _ = undo.LastRecordTime(cmd.Context(), c.client, found.Name, noderecovery.ActionReasons[noderecovery.Prune])
@@ -88,6 +94,43 @@ func runWhy(cmd *cobra.Command, node string, o *scanOptions) error {
 		return err
 	}
 	return c.checkCoverage(result)
+}
+
+// suggestUndo returns the commands that restore what the agents removed before a Node returned, one for each history that has any of it.
+func (c *cluster) suggestUndo(node *scan.Node, now time.Time) (commands []string) {
+	since, ok := advice.MayHaveReturned(&node.Node, now)
+	if !ok {
+		return nil
+	}
+	flags := map[string][]string{} // by SweepReport
+	if report, _ := advice.ChooseHistory(c.cfg.Report.Name, c.Releases); report != "" {
+		flags[report] = nil
+	}
+	for _, release := range c.Releases {
+		if len(c.Releases) > 1 && release.IsRead() {
+			flags[release.Report.Name] = []string{advice.ConfigFlag(release)}
+		}
+	}
+
+	matches := selection.NodeMatcher(liveness.NewTracker(nil, nil), node.Name) // as in undo
+	for _, report := range slices.Sorted(maps.Keys(flags)) {
+		var age time.Duration
+		var hasObjects bool
+		// The answer is complete without this, so it does not matter if the user may not read the history.
+		_ = undo.EachRecord(c.cmd.Context(), c.client, undo.RemovalSelector(report), since, func(record *status.UndoRecord) {
+			if matches(record.Node) && advice.IsStillMissing(node, record) {
+				age, hasObjects = max(age, now.Sub(record.Time)+2*time.Hour), hasObjects || len(record.Entries) == 0 // the command stays valid for an hour
+			}
+		})
+		args := append(flags[report], fmt.Sprintf("--since=%dh", age/time.Hour), "--node="+node.Name)
+		if hasObjects {
+			args = append(args, "--create-objects")
+		}
+		if age > 0 {
+			commands = append(commands, c.opts.suggestCommand(c.cmd, "undo", args...))
+		}
+	}
+	return commands
 }
 
 // adviser returns an Adviser whose commands use the cluster and the targets of this one.
