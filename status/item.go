@@ -81,6 +81,9 @@ func (u *PathUsage) Observe(node string) {
 	*u = max(*u, PathWithoutNodeNames)
 }
 
+// BaseBatchSize is the number of nodes that a batch falls back to. Their GETs fit in a second of kube.Client's rate limit.
+const BaseBatchSize = 100
+
 // Batch is a non-empty set of items from one read that are to be removed.
 type Batch struct {
 	Items  []*Item

@@ -28,7 +28,6 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/status/liveness"
 )
 
 // Store accesses the resources of one target. It is safe for concurrent use.
@@ -203,7 +202,7 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 	log := s.undo.Logger.With(zap.String("namespace", resource.Namespace), zap.String("name", resource.Name))
 	managers, allFit := managersOf(resource.JSON, s.target.Paths, entries)
 	resource.JSON = nil // the caller may keep the items
-	if !allFit && len(nodes) > liveness.BaseConfirmNames {
+	if !allFit && len(nodes) > status.BaseBatchSize {
 		return nil, errors.New("the batch has too many field managers to record") // the caller retries with fewer nodes
 	}
 	records := s.undoRecords(batch.Items, entries, managers)

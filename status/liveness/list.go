@@ -16,12 +16,11 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/internal/deadline"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
 
 const (
-	// BaseConfirmNames is the number of names whose GETs fit in a second of kube.Client's rate limit.
-	BaseConfirmNames = 100
 	// MaxConfirmNames is the most that Confirm takes.
 	MaxConfirmNames = 1000
 	// MaxConfirmTime is how long after the start of its oldest GET Confirm stops waiting for the others.
@@ -52,7 +51,7 @@ type Confirmation struct {
 //   - It adds a consistent list of Nodes to the cache, which started after since and ended within the last minute. Call
 //     Lookup again afterward: the list finds the Nodes that the watch has missed, under all of their aliases.
 //   - It gets each name that is still absent, and the deleted Node of which it is an alias, in order and for at most
-//     MaxConfirmTime. Beyond BaseConfirmNames, GETs start only in the first second, so that they take little time from a write.
+//     MaxConfirmTime. Beyond status.BaseBatchSize, GETs start only in the first second, so that they take little time from a write.
 //
 // A name whose GET fails or comes too late is left out of the result. Confirm fails if the list does, if a GET finds a
 // Node, or if failed GETs leave no name confirmed.
@@ -134,7 +133,7 @@ func (t *Tracker) disputeLocked(name string) {
 func (t *Tracker) getNodes(ctx context.Context, names []string) (Confirmation, error) {
 	required := map[string][]string{} // the GETs that confirm each name
 	var gets []string
-	isBase := sets.New[string]() // the GETs of the first BaseConfirmNames
+	isBase := sets.New[string]() // the GETs of the first status.BaseBatchSize
 	t.mu.RLock()
 	for i, name := range names {
 		node := t.nodes.find(name)
@@ -146,7 +145,7 @@ func (t *Tracker) getNodes(ctx context.Context, names []string) (Confirmation, e
 			required[name] = append(required[name], node.names[0])
 		}
 		gets = append(gets, required[name]...)
-		if i < BaseConfirmNames {
+		if i < status.BaseBatchSize {
 			isBase.Insert(required[name]...)
 		}
 	}
@@ -183,7 +182,7 @@ func (t *Tracker) getNodes(ctx context.Context, names []string) (Confirmation, e
 		failure error
 		latency time.Duration // of the latest NotFound
 	)
-	group.SetLimit(BaseConfirmNames / 4) // waiting for the rate limiter or in the server's queue counts toward each timeout
+	group.SetLimit(status.BaseBatchSize / 4) // waiting for the rate limiter or in the server's queue counts toward each timeout
 	for _, name := range pending {
 		group.Go(func() error {
 			sent := time.Now()

@@ -24,7 +24,7 @@ const (
 	writeWindow = 2 * liveness.MaxConfirmTime
 	// minWriteTime is how much of writeWindow must remain for a write to be attempted. With less, it would often time out.
 	minWriteTime = 500 * time.Millisecond
-	// maxLargeBatchBytes limits the entries of a batch that exceeds liveness.BaseConfirmNames. Its patch then stays below the 1 MiB
+	// maxLargeBatchBytes limits the entries of a batch that exceeds status.BaseBatchSize. Its patch then stays below the 1 MiB
 	// that many gateways allow.
 	maxLargeBatchBytes = 128 << 10
 )
@@ -34,7 +34,7 @@ const (
 func (r *run) selectBatch(expired []*item) []*item {
 	maxItems := min(r.target.MaxRemovals, liveness.MaxConfirmNames)
 	if r.target.Objects != nil || r.state.hasLargeBatchFailed {
-		maxItems = min(maxItems, liveness.BaseConfirmNames)
+		maxItems = min(maxItems, status.BaseBatchSize)
 	}
 	if r.now().Before(r.state.nextBatch) {
 		maxItems = 0
@@ -51,7 +51,7 @@ func (r *run) selectBatch(expired []*item) []*item {
 				cache.ObjectName(r.key), it.Size(), it.Node)
 			it.decision = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
 			r.addError(err)
-		case len(batch) == maxItems || it.Size() > entriesLeft || len(batch) >= liveness.BaseConfirmNames && it.Bytes > bytesLeft:
+		case len(batch) == maxItems || it.Size() > entriesLeft || len(batch) >= status.BaseBatchSize && it.Bytes > bytesLeft:
 			it.decision = deferral
 		default:
 			batch = append(batch, it)
@@ -99,7 +99,7 @@ func (r *run) removeBatch(ctx context.Context, selected, expired []*item) {
 	}
 	if len(batch.Items) > 0 {
 		removals, removeErr := r.store.Remove(ctx, batch)
-		if removeErr != nil && len(batch.Items) > liveness.BaseConfirmNames {
+		if removeErr != nil && len(batch.Items) > status.BaseBatchSize {
 			// A gateway, a webhook or the deadline may allow only less. Any other error recurs with the next batch.
 			r.state.hasLargeBatchFailed, removeErr = true, nil
 		}
@@ -141,7 +141,7 @@ func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
 			it.decision = unconfirmed(err)
 		case !confirmed.Absent.Has(it.Node):
 			it.decision = deferral
-			if i < liveness.BaseConfirmNames { // the others may have had no GET, so they keep their place
+			if i < status.BaseBatchSize { // the others may have had no GET, so they keep their place
 				it.candidate.lastFailure = r.now()
 			}
 		case r.isStillStale(it.Item):
