@@ -101,8 +101,8 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "OwnsStorage", Verdict: "Keep",
-			Meaning: "The object owns the claim or volume that the message names, directly or through something like a StatefulSet. Kubernetes would delete that storage together with the object. If it only may own it, unstale lacks a permission to check that.",
-			Advice:  "If the message names an RBAC rule, grant it. Otherwise, move or retire the object as its product documents. Delete it by hand only if nobody needs the data of any claim or volume that it owns, because nothing restores that.",
+			Meaning: "The object owns the claim or volume that the message names, directly or through something like a StatefulSet. Kubernetes would delete that storage together with the object. Or unstale lacks a permission to rule that out.",
+			Advice:  "Move or retire the object as its product documents, unless the message names an RBAC rule to grant. Delete it by hand only if nobody needs the data of any claim or volume that it owns, because nothing restores that.",
 		},
 		{
 			Name: "NotApproved", Verdict: "Keep",

@@ -22,7 +22,7 @@ func TestRecoveryPrecedesGivingUpData(t *testing.T) {
 	for name, tc := range map[string]struct{ text, want string }{
 		"claim":      {stepFor(storage.LocalVolume{}), "recover the data.*Deleting the claim"},
 		"kept claim": {stepFor(storage.LocalVolume{Kept: true}), "recover the data.*give up"},
-		"help":       {verdict.LookupHelp(string(verdict.PinnedToDeletedNode)).Advice, "recover the data.*Delete the claim.*replicas can be deleted"},
+		"help":       {verdict.LookupHelp(string(verdict.PinnedToDeletedNode)).Advice, "recover the data.*Delete the claim.*Retain.*erases the data and its replicas"},
 	} {
 		if !regexp.MustCompile(tc.want).MatchString(tc.text) || strings.Contains(tc.text, "elsewhere") {
 			t.Errorf("%s: got %q, want a match of %q without the word elsewhere", name, tc.text, tc.want)

@@ -215,8 +215,8 @@ func TestUnreviewedSweepNeedsTheAgentsLimits(t *testing.T) {
 	const unknown, paused = "cannot read the agents' limits", "are paused"
 	expectRefusal := func(text string, args ...string) {
 		t.Helper()
-		f.runBare(append(args, "sweep", "--yes")...).expect(t, exitFailed, text, "omit --yes")
-		f.runBare(append(args, "sweep", "--dry-run")...).expect(t, exitOK, "3 entries", "Warning")
+		f.runBare(append(args, "sweep", "nri-plugins", "--yes")...).expect(t, exitFailed, text, "omit --yes")
+		f.runBare(append(args, "sweep", "nri-plugins", "--dry-run")...).expect(t, exitOK, "3 entries", "Warning")
 	}
 	expectPlan := func() {
 		t.Helper()

@@ -84,8 +84,8 @@ func TestEverySuggestedCommandWorks(t *testing.T) {
 
 	// TestFollowingTheHints has the init of why, and the other TestStatusSuggests tests have the why and the presets of status.
 	// TestInstallationGuide in test/e2e has the kubectl command of status.
-	// TestManyObjectsGoToFile has those of undo.
-	covered := map[string]int{"why.go": 1, "status.go": 3, "undo_objects.go": 2}
+	// TestManyObjectsGoToFile has those of undo, and TestWhyLeadsToUndo the undo of why.
+	covered := map[string]int{"why.go": 2, "status.go": 3, "undo_objects.go": 2}
 	for _, tc := range []struct {
 		source   string // the file with the hints
 		args     []string

@@ -209,10 +209,13 @@ func TestWhyLeadsToUndo(t *testing.T) {
 	tooLate.Node, tooLate.Time = other, time.Now().Add(time.Hour) // as with clearOnStop
 	f.saveHistory(func(h *undo.History) { h.Add(verdict.NodeNotFound, record, tooEarly, tooLate) })
 	why(node).expectAbsent(t, " undo ")
-	f.server.CreateNodes(t, node, other)
+	f.createNodes(node, other)
 	why(other).expectAbsent(t, " undo ")
 
 	commands := why(node).expect(t, exitOK, "only if this is the same machine").suggestions(t)
+	if len(commands) != 1 {
+		t.Fatalf("got the commands %q, want one", commands)
+	}
 	runCLI(t, append(commands[0], "--yes")...).expect(t, exitOK, "1 restored", "only in its log").expectAbsent(t, "pause them")
 	why(node).expectAbsent(t, " undo ")
 }
@@ -266,7 +269,7 @@ func TestUndoSurvivesHostileRemovals(t *testing.T) {
 	}
 	own("m-intact", compress(old+lines["gone-a"]))
 	f.createRemoval("other-"+f.namespace, "other", 0, compress(lines["gone-c"]))
-	r := f.run("undo", "--since=1h", "--yes", "--create-objects").expect(t, exitFailed, "2 restored", "no target allows", "exceed 1 MiB")
+	r := f.run("undo", "--since=1h", "--yes", "--create-objects").expect(t, exitFailed, "2 restored", "no target allows", "exceed 4 MiB")
 	framework.Equal(t, strings.Count(r.stdout, "is damaged"), 4)
 	r.expectAbsent(t, "left out")
 	f.expectKeys("big-1 gone-a n0 n1")
@@ -302,7 +305,7 @@ func TestUndoWarnsOfPrunedHistory(t *testing.T) {
 	records := compress(framework.ReadFile(t, f.sweepToFile()))
 	for i := range 23 {
 		if i == 22 {
-			f.run("undo", "--since=1h", "--dry-run").expect(t, exitOK, "3 to restore").expectAbsent(t, "Warning")
+			f.run("undo", "--since=1h", "--dry-run").expect(t, exitOK, "3 to restore").expectAbsent(t, "is full")
 		}
 		f.createRemoval(f.namespace, fmt.Sprint(i), 1_400_000, records)
 	}

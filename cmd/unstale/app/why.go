@@ -122,7 +122,7 @@ func (c *cluster) suggestUndo(node *scan.Node, now time.Time) (commands []string
 				age, hasObjects = max(age, now.Sub(record.Time)+2*time.Hour), hasObjects || len(record.Entries) == 0 // the command stays valid for an hour
 			}
 		})
-		args := append(flags[report], fmt.Sprintf("--since=%dh", age/time.Hour), "--node="+node.Name)
+		args := append([]string{fmt.Sprintf("--since=%dh", age/time.Hour), "--node=" + node.Name}, flags[report]...)
 		if hasObjects {
 			args = append(args, "--create-objects")
 		}

@@ -107,7 +107,7 @@ func TestWhyNamesTheManualStep(t *testing.T) {
 
 			var texts, commands []string
 			var why printer.Why
-			f.run("why", "gone-1", "-n", f.namespace, "-o", "json").expect(t, exitOK, "a node of this cluster").decode(t, &why)
+			f.run("why", "gone-1", "-n", f.namespace, "-o", "json").expect(t, exitOK, "Only you can tell").decode(t, &why)
 			for _, advice := range why.Advice {
 				texts, commands = append(texts, advice.Text), append(commands, advice.Commands...)
 			}

@@ -106,6 +106,14 @@ rules:
   - get
   - delete
 - apiGroups:
+  - apiextensions.k8s.io
+  resourceNames:
+  - noderesourcetopologies.topology.node.k8s.io
+  resources:
+  - customresourcedefinitions
+  verbs:
+  - get
+- apiGroups:
   - config.nri
   resources:
   - topologyawarepolicies
