@@ -1,6 +1,7 @@
 package status
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"slices"
@@ -40,6 +41,8 @@ type TargetReport struct {
 	Resource schema.GroupResource `json:"-"`
 	// PathUsage is the highest usage of each path in any resource. See ReadInfo.
 	PathUsage []PathUsage `json:"-"`
+	// SchemaMismatch is the result of FindSchemaMismatch.
+	SchemaMismatch string `json:"-"`
 	// UnplannedActions is the number of upcoming actions on Nodes that are not cordoned. Unlike Upcoming, it has no limit.
 	UnplannedActions int `json:"-"`
 }
@@ -87,6 +90,7 @@ func (t *Target) NewReport() TargetReport {
 func (t *TargetReport) Append(other *TargetReport) {
 	t.Merge(&other.Result)
 	t.Resources = append(t.Resources, other.Resources...)
+	t.SchemaMismatch = cmp.Or(t.SchemaMismatch, other.SchemaMismatch)
 	if t.PathUsage == nil {
 		t.PathUsage = slices.Clone(other.PathUsage)
 	}
@@ -95,10 +99,15 @@ func (t *TargetReport) Append(other *TargetReport) {
 	}
 }
 
-// AddPathHints adds a message for each of the target's paths that appears to be misconfigured, because it matches
-// nothing in any resource. The state does not change. A lock gets no such message, because it names no node while it is free.
-func (t *TargetReport) AddPathHints(target *Target) {
-	if target.FromPreset || target.Lock {
+// CheckPaths makes the report Invalid if the schema rules out all paths, unless one has named a node anyway, as in a CRD that is too
+// old to prune. Otherwise, it only adds a message for each path that matches nothing, if the report covers all resources. A lock gets
+// no such message, because it names no node while it is free.
+func (t *TargetReport) CheckPaths(target *Target, isComplete bool) {
+	if t.SchemaMismatch != "" && !slices.Contains(t.PathUsage, PathWithNodeNames) {
+		t.AddMessage(Invalid, t.SchemaMismatch)
+		return
+	}
+	if target.FromPreset || target.Lock || !isComplete {
 		return
 	}
 	for i, usage := range t.PathUsage {

@@ -419,9 +419,7 @@ func (c *Controller) takeStatus(t *target) (merged *status.TargetReport, changed
 	if merged.SweptResources == 0 && !ownsEmptyTarget {
 		return nil, true
 	}
-	if merged.SweptResources == merged.TotalResources { // otherwise, the resources of another owner may have the path
-		merged.AddPathHints(t.Target())
-	}
+	merged.CheckPaths(t.Target(), merged.SweptResources == merged.TotalResources)
 
 	switch {
 	case merged.State == status.NotInstalled:

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	apidiscoveryv2 "k8s.io/api/apidiscovery/v2"
 	corev1 "k8s.io/api/core/v1"
@@ -148,6 +149,39 @@ func (c *Client) Resources(ctx context.Context, gv schema.GroupVersion) ([]APIRe
 		})
 	}
 	return resources, nil
+}
+
+// Schema returns the OpenAPI schema that the API server publishes for a resource. A new CRD gets one within seconds.
+func (c *Client) Schema(ctx context.Context, gvr schema.GroupVersionResource) (json.RawMessage, error) {
+	path, err := groupVersionPath(gvr.GroupVersion())
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second) // no cleanup depends on it, so none should wait long
+	defer cancel()
+	body, err := c.readResponse(ctx, c.rest.Get().AbsPath("/openapi/v3", path))
+	if err != nil {
+		return nil, err
+	}
+	var doc struct {
+		Paths map[string]struct {
+			Get struct {
+				Kind metav1.GroupVersionKind `json:"x-kubernetes-group-version-kind"`
+			} `json:"get"`
+		} `json:"paths"`
+		Components struct {
+			Schemas map[string]json.RawMessage `json:"schemas"`
+		} `json:"components"`
+	}
+	if err := Unmarshal(body, &doc); err != nil {
+		return nil, err
+	}
+	for name, text := range doc.Components.Schemas {
+		if strings.HasSuffix(name, "."+gvr.Version+"."+doc.Paths[path+"/"+gvr.Resource].Get.Kind.Kind) && !strings.HasPrefix(name, "io.k8s.apimachinery.") {
+			return text, nil
+		}
+	}
+	return nil, errUnexpectedResponse
 }
 
 // StorageVersionHash returns the hash by which discovery identifies a storage version, as computed in

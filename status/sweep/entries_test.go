@@ -48,6 +48,8 @@ func TestRemovesOnlyStaleEntries(t *testing.T) {
 		"GET /apis/example.com/v1": 2, // at the start, and before the write
 		getWidget:                  2, // once in each sweep
 		patchWidget:                1,
+
+		"GET /openapi/v3/apis/example.com/v1": 1, // until the target has named a node
 	}
 	if got := f.proxy.Counts(); !maps.Equal(got, wantRequests) {
 		t.Errorf("got requests %v, want %v", got, wantRequests)

@@ -38,7 +38,8 @@ func (r *Reconciler) Inspect(ctx context.Context) status.TargetReport {
 		merged.Append(new(run.finish()))
 	})
 	addError(&merged, &r.target, err)
-	merged.AddPathHints(&r.target)
+	r.checkSchema(ctx, &merged)
+	merged.CheckPaths(&r.target, true)
 	return merged
 }
 
@@ -93,6 +94,6 @@ func (r *Reconciler) forEachKey(ctx context.Context, workers int, fn func(types.
 	for _, report := range reports {
 		merged.Append(report)
 	}
-	merged.AddPathHints(&r.target)
+	merged.CheckPaths(&r.target, true)
 	return merged
 }

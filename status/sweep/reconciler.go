@@ -61,12 +61,15 @@ type Options struct {
 type Reconciler struct {
 	target  status.Target
 	opts    Options
+	client  *kube.Client
 	store   Store
 	tracker *liveness.Tracker
 	// removals maps an itemKey to its removalCount, in order to detect items that are recreated after their removal.
 	removals *lru.Cache
 	// retainedStale and retainedKept count the items that all keys together hold in memory.
 	retainedStale, retainedKept atomic.Int64
+	// lastMatch is when the target's paths were last seen to be right, or nil.
+	lastMatch atomic.Pointer[time.Time]
 	// onlyApproved is true if the Reconciler executes a Plan.
 	onlyApproved bool
 
@@ -98,6 +101,7 @@ func NewReconciler(client *kube.Client, tracker *liveness.Tracker, target status
 	return &Reconciler{
 		target:   target,
 		opts:     opts,
+		client:   client,
 		store:    newStore(client, target, opts.Undo, opts.Clock),
 		tracker:  tracker,
 		removals: lru.New(maxStalePerTarget),
@@ -158,7 +162,21 @@ func (r *Reconciler) Keys(ctx context.Context) ([]types.NamespacedName, status.T
 	report := r.target.NewReport()
 	keys, err := r.store.Keys(ctx)
 	addError(&report, &r.target, err)
+	r.checkSchema(ctx, &report)
 	return keys, report
+}
+
+// checkSchema sets report.SchemaMismatch for a user's own target. A schema can take megabytes, so it is not read for an hour once it
+// has matched, or once the target has named a node.
+func (r *Reconciler) checkSchema(ctx context.Context, report *status.TargetReport) {
+	last := r.lastMatch.Load()
+	if r.target.FromPreset || !kube.IsCustomGroup(r.target.Resource.Group) || report.State != status.OK || last != nil && r.opts.Clock.Since(*last) < time.Hour {
+		return
+	}
+	var isKnown bool
+	if report.SchemaMismatch, isKnown = status.FindSchemaMismatch(ctx, r.client, &r.target); isKnown && report.SchemaMismatch == "" {
+		r.lastMatch.Store(new(r.opts.Clock.Now()))
+	}
 }
 
 // Forget discards the state of a key. It must not be called concurrently with Reconcile for that key.

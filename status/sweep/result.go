@@ -31,7 +31,9 @@ func addError(report *status.TargetReport, target *status.Target, err error) {
 
 // finish adds the findings and counts of the snapshot to the run's report, and returns it.
 func (r *run) finish() status.TargetReport {
-	r.report.PathUsage = r.snapshot.PathUsage
+	if r.report.PathUsage = r.snapshot.PathUsage; slices.Contains(r.report.PathUsage, status.PathWithNodeNames) {
+		r.lastMatch.Store(new(r.now()))
+	}
 	r.report.Resources = r.snapshot.resourceReports()
 	r.report.Counts = r.snapshot.omitted
 	r.report.CountFindings()

@@ -266,7 +266,7 @@ func (c *virtualCluster) serve(r *http.Request) (code int, body any) {
 		for node := range c.nodes.Difference(c.hidden) {
 			listed = append(listed, c.nodeMetadata(node))
 		}
-	case listClaims: // there are none
+	case "GET /openapi/v3/apis/example.com/v1", listClaims: // there is no schema, and there are no claims
 	case listWidgets:
 		if c.target.Objects == nil {
 			listed = append(listed, widget)

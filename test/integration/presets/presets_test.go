@@ -41,6 +41,25 @@ func TestPresets(t *testing.T) {
 	for _, preset := range Names() {
 		t.Run(preset, func(t *testing.T) { testPreset(t, server, preset) })
 	}
+	t.Run("copies match their schemas", func(t *testing.T) { testSchemas(t, server) })
+}
+
+// testSchemas verifies that a user's copy of a preset's target does not become Invalid. Presets themselves skip that check.
+func testSchemas(t *testing.T, server *apiserver.Server) {
+	client, err := kube.NewClient(server.Config(), "unstale-test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, preset := range Names() {
+		for _, target := range loadTargets(t, preset) {
+			if !kube.IsCustomGroup(target.Resource.Group) || status.CheckServed(t.Context(), client, &target) != nil {
+				continue
+			}
+			if mismatch, isKnown := status.FindSchemaMismatch(t.Context(), client, &target); mismatch != "" || !isKnown {
+				t.Errorf("%s: got the mismatch %q; the schema is known: %t", target.Name, mismatch, isKnown)
+			}
+		}
+	}
 }
 
 // fixture runs the targets of a preset in Enforce mode, with a grace period of one minute and a fake clock.

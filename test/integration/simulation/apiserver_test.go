@@ -373,6 +373,10 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 		if req.name == "/apis" {
 			return object{"kind": "APIGroupList"}, nil
 		}
+		if strings.HasPrefix(req.name, "/openapi/") { // a schema that allows any field
+			list := object{"get": object{"x-kubernetes-group-version-kind": object{"kind": "Widget"}}}
+			return object{"paths": object{"/apis/example.com/v1/widgets": list}, "components": object{"schemas": object{"com.example.v1.Widget": object{}}}}, nil
+		}
 		hash := kube.StorageVersionHash(widgetResource.GroupVersion().WithKind("Widget"))
 		resources := []metav1.APIResource{{Name: "widgets", Kind: "Widget", Namespaced: true, StorageVersionHash: hash}, {Name: "widgets/status"}}
 		return object{"kind": "APIResourceList", "resources": resources}, nil
