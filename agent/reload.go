@@ -70,6 +70,7 @@ func (c *appliedConfig) reportSettings() report.Settings {
 		WindowsTables: c.Kernel.TargetNames("windows"),
 		Enforced:      c.enforced,
 		SweepInterval: c.SweepInterval.Duration,
+		ConfigHash:    c.Hash().String(),
 	}
 }
 

@@ -34,7 +34,8 @@ func (c *Config) Modes() map[string]status.Mode {
 }
 
 // EnforcedTargets maps each name in enforce to the targets that it stands for on the given GOOS, even during a pause. It
-// omits the names that have only tables of another OS.
+// omits the names that have only tables of another OS. The user's own targets and locks also count as named if "*" covers them,
+// because nobody configures those for a product that is not installed.
 func (c *Config) EnforcedTargets(goos string) map[string][]string {
 	local := sets.New(c.TargetNames()...).Insert(c.Kernel.TargetNames(goos)...)
 	choices := c.enforceChoices()
@@ -42,6 +43,11 @@ func (c *Config) EnforcedTargets(goos string) map[string][]string {
 	for _, name := range c.Enforce {
 		if targets := choices[name].Intersection(local); targets.Len() > 0 {
 			enforced[name] = sets.List(targets)
+		}
+	}
+	for _, target := range slices.Concat(c.Entries, c.Objects) {
+		if (!target.FromPreset || target.Lock) && slices.Contains(enforced["*"], target.Name) {
+			enforced[target.Name] = []string{target.Name}
 		}
 	}
 	return enforced

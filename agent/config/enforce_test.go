@@ -1,6 +1,7 @@
 package config
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -71,6 +72,10 @@ func TestEnforcedTargets(t *testing.T) {
 	cfg := mustParse(t, "enforce: [kubernetes, conntrack, hns]"+enforceTargets)
 	framework.Equal(t, cfg.EnforcedTargets("linux"), map[string][]string{"kubernetes": {"node-leases"}, "conntrack": {"conntrack"}})
 	framework.Equal(t, cfg.EnforcedTargets("windows"), map[string][]string{"kubernetes": {"node-leases"}, "hns": {"hns"}})
+
+	const own = "resource: {version: v1, resource: things}, nodeName: {name: {}}"
+	cfg = mustParse(t, "enforce: ['*']\npresets: [kured, nfd]\nobjects: [{name: own, "+own+"}, {name: other, reportOnly: true, "+own+"}]")
+	framework.Equal(t, slices.Sorted(maps.Keys(cfg.EnforcedTargets("linux"))), []string{"*", "kured-lock", "own"})
 }
 
 // TestEnforceMistakes verifies that no mistake in what may be removed is ignored, and that each error says what to write.

@@ -109,7 +109,7 @@ func overallState(report *v1alpha1.SweepReport, in *syncInput, previous v1alpha1
 		causes.AddMessage(v1alpha1.Partial, "node recovery is paused until the annotation "+v1alpha1.PausedAnnotation+" is removed from the SweepReport")
 	}
 	if names := findUninstalled(s, in); len(names) > 0 {
-		causes.AddMessage(v1alpha1.Partial, "an agent found nothing to work on for these names in enforce, so check them: "+phrase.List(names, maxListedNames))
+		causes.AddMessage(v1alpha1.Partial, "an agent found nothing to work on for these names that enforce covers, so check them: "+phrase.List(names, maxListedNames))
 		if slices.Contains(names, backend.TargetName) {
 			causes.AddMessage(v1alpha1.Partial, "take "+backend.TargetName+" out of enforce if kube-proxy uses IPVS, because resets do not work there")
 		}

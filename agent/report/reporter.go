@@ -57,6 +57,8 @@ type Settings struct {
 	Enforced      map[string][]string
 	Paused        bool
 	SweepInterval time.Duration
+	// ConfigHash changes with the configuration.
+	ConfigHash string
 }
 
 // Options configures a Reporter. All fields are required.
@@ -85,6 +87,7 @@ type Reporter struct {
 	counting       *semaphore.Weighted
 	lastInMajority time.Time     // used only by Run
 	unserved       unservedNodes // used only by Run
+	reportedHash   string        // the ConfigHash of the last sync; used only by Run
 
 	mu           sync.Mutex
 	results      map[string]v1alpha1.Result // by target

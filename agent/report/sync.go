@@ -27,6 +27,8 @@ type syncInput struct {
 	running   sets.Set[string]                // members that have confirmed that their key may be added
 	absent    map[string]v1alpha1.State       // the result of findAbsentAgents, if this agent is the owner
 	tracker   *liveness.Tracker               // nil unless this agent watches Nodes
+	// hasReloaded is true if the report can still have the results of this agent's previous configuration.
+	hasReloaded bool
 	// missingTables holds the kernel tables that this node lacks.
 	missingTables sets.Set[string]
 }
@@ -57,6 +59,12 @@ func (r *Reporter) newInput(state *election.State, settings Settings) *syncInput
 // is true after a successful update, even if the report turned out to need no patch.
 func (r *Reporter) sync(ctx context.Context, state *election.State, settings Settings) (updated bool, err error) {
 	in := r.newInput(state, settings)
+	in.hasReloaded = r.reportedHash != "" && r.reportedHash != settings.ConfigHash
+	defer func() {
+		if err == nil {
+			r.reportedHash = settings.ConfigHash
+		}
+	}()
 	r.mu.Lock()
 	in.rows, in.previous = map[string]v1alpha1.OwnerStatus{}, r.latest
 	for target, result := range r.results {
@@ -153,7 +161,7 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 		}
 	}
 
-	sumTargets(s, in, previous != v1alpha1.NoAgents)
+	sumTargets(s, in, previous != v1alpha1.NoAgents && !in.hasReloaded)
 	sumTotals(s)
 	if in.role >= elected {
 		state, message := overallState(report, in, previous, previousMessage)

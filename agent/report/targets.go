@@ -136,8 +136,9 @@ func setModes(s *v1alpha1.SweepReportStatus, in *syncInput, tables []string) {
 }
 
 // sumTargets derives the result of each target from the recent rows of its owners. While these do not cover the target,
-// as during a change of owner, the target keeps its last result, if hadAgents says that agents have maintained it.
-func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
+// as during a change of owner, the target keeps its last result, if mayKeep says that agents have maintained it with the current
+// configuration.
+func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, mayKeep bool) {
 	for i := range s.Targets {
 		target := &s.Targets[i]
 		var sum v1alpha1.Result
@@ -155,7 +156,7 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 			continue
 		}
 
-		if !hadAgents {
+		if !mayKeep {
 			target.IncompleteSince = nil
 		} else if target.IncompleteSince.IsZero() { // nil, or it was invalid
 			target.IncompleteSince = new(metav1.NewTime(in.timestamp))
@@ -166,9 +167,9 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput, hadAgents bool) {
 		}
 		switch {
 		case sum.State.Health() == v1alpha1.Degraded:
-		case hadAgents && in.age(*target.IncompleteSince) >= timeout:
+		case mayKeep && in.age(*target.IncompleteSince) >= timeout:
 			sum.AddMessage(v1alpha1.NotSwept, cause)
-		case hadAgents && target.State.Health() != v1alpha1.Unknown:
+		case mayKeep && target.State.Health() != v1alpha1.Unknown:
 			continue
 		default:
 			sum.AddMessage(v1alpha1.Pending, "waiting for the owners to sweep this target")

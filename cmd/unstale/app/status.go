@@ -3,6 +3,7 @@ package app
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -123,7 +124,10 @@ func (o *statusOptions) compareWithConfigMap(cmd *cobra.Command, summary *printe
 		return
 	}
 	data, err := o.readConfigMap(cmd, source)
-	if err != nil {
+	if errors.Is(err, errNoConfigMap) {
+		summary.AddProblem(v1alpha1.Invalid, source+" does not exist, so new agents cannot start; upgrade the release to create it again")
+		return
+	} else if err != nil {
 		summary.Warnings = append(summary.Warnings, "cannot tell whether the agents have loaded their latest configuration: "+firstLine(err))
 		return
 	}

@@ -173,6 +173,8 @@ func TestStatusAwaitsTheConfigMap(t *testing.T) {
 
 	f.applyConfigMap("agents", "unstale.yaml", "not: [YAML")
 	status().expect(t, exitAttention, "has not reached")
+	f.nameConfigInReport("configmap:" + f.namespace + "/deleted")
+	status().expect(t, exitAttention, ": Degraded", "does not exist", "upgrade the release")
 	f.forbidConfigMap()
 	status().expect(t, exitOK, "Warning: cannot tell whether the agents have loaded", "lacks this rule")
 }

@@ -71,15 +71,18 @@ func NewStatus(header Header, report *v1alpha1.SweepReport, now time.Time) *Stat
 // AwaitConfiguration notes that the agents on these nodes, if there are any, run with an earlier configuration. What the report
 // says then is no proof of health.
 func (s *Status) AwaitConfiguration(nodes []string) {
-	if len(nodes) == 0 {
-		return
+	if s.AwaitingConfiguration = nodes; len(nodes) > 0 {
+		s.AddProblem(v1alpha1.Pending, "the last change of the ConfigMap has not reached the agents on "+joinNames(nodes))
 	}
-	s.AwaitingConfiguration = nodes
+}
+
+// AddProblem adds what the agents cannot know themselves to their health.
+func (s *Status) AddProblem(state v1alpha1.State, message string) {
 	result := v1alpha1.Result{State: s.Reason, Message: s.Message}
 	if s.Health == v1alpha1.Healthy {
 		result.Message = ""
 	}
-	result.AddMessage(v1alpha1.Pending, "the last change of the ConfigMap has not reached the agents on "+joinNames(nodes))
+	result.AddMessage(state, message)
 	s.Health, s.Reason, s.Message = result.State.Health(), result.State, result.Message
 }
 

@@ -279,6 +279,21 @@ func TestNoResultIsInheritedFromDeadAgents(t *testing.T) {
 	})
 }
 
+// TestNoResultIsInheritedFromEarlierConfiguration verifies that the agents are not healthy until they have swept with a new configuration.
+func TestNoResultIsInheritedFromEarlierConfiguration(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.startCluster(3)
+		f.injectOn("list widgets", fault{delay: 12 * time.Second})
+		f.reconfigureAll("maxRemovals: 7")
+		f.eventually(15*time.Second, func() error {
+			hasReloaded := func(node string) bool { return f.report.Status.Nodes[node].Generation == 2 }
+			return compare("the agents that have not reloaded", len(slices.DeleteFunc(sortedKeys(f.agents), hasReloaded)), 0)
+		})
+		f.consistently(5*time.Second, f.isNotHealthy)
+		f.eventually(time.Minute, f.isReady)
+	})
+}
+
 // TestForbiddenClearsWithNextSuccess verifies that a 403 is reported, and only until a reconcile succeeds.
 func TestForbiddenClearsWithNextSuccess(t *testing.T) {
 	for want, resolve := range map[v1alpha1.State]func(*fixture){

@@ -381,7 +381,10 @@ func TestVerdict(t *testing.T) {
 		"a staggered reload": {want: v1alpha1.OK, run: func(f *fixture) {
 			f.extraConfig = "enforce: []\n"
 			nodes := f.startScrubbing(4)
-			f.always(f.isReady)
+			f.always(func() error { // it is Pending until the owner has swept with the new configuration
+				state, _ := f.report.Status.State(time.Now())
+				return compare("degraded", state.Health() == v1alpha1.Degraded, false)
+			})
 			for _, node := range nodes {
 				f.writeConfig(node, kernelConfig("$STATE")+"enforce: [widgets]")
 				f.advance(25 * time.Second)
