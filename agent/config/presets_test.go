@@ -154,10 +154,14 @@ func TestKuredPresetMatchesOnlySingleLocks(t *testing.T) {
 			wantNode: "manual-1",
 		},
 		{
-			name:     "list of locks",
-			lock:     `{"maxOwners":2,"locks":[{"nodeID":"worker-10","metadata":{},"created":"2026-07-01T12:00:00Z","TTL":0}]}`,
-			wantNode: "",
+			name:     "list of one lock",
+			lock:     `{"maxOwners":2,"locks":[{"nodeID":"worker-10","metadata":{},"created":"2026-07-01T12:00:00Z","TTL":0,"maxOwners":0}]}`,
+			wantNode: "worker-10",
 		},
+		{name: "list of two locks", lock: `{"maxOwners":2,"locks":[{"nodeID":"a","metadata":{},"TTL":0},{"nodeID":"b","metadata":{},"TTL":0}]}`},
+		{name: "list of two old locks", lock: `{"maxOwners":2,"locks":[{"nodeID":"a","metadata":{}},{"nodeID":"b","metadata":{}}]}`},
+		{name: "list of one lock that expires", lock: `{"maxOwners":2,"locks":[{"nodeID":"a","metadata":{},"TTL":1}]}`},
+		{name: "list of one manual lock", lock: `{"maxOwners":2,"locks":[{"nodeID":"manual","metadata":{},"TTL":0}]}`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			framework.Equal(t, document.FirstGroup(pattern, test.lock), test.wantNode)

@@ -1,6 +1,6 @@
 summary: >-
-  A kured reboot lock that never expires, held by a deleted node. Requires a concurrency of 1. Agents require the
-  DaemonSet kured in kube-system; for any other, copy the target and change its namespace and names.
+  A kured reboot lock that never expires, held only by a deleted node. Agents require the DaemonSet kured in
+  kube-system; for any other, copy the target and change its namespace and names.
 impact: No node reboots again, so updates that need a reboot are not applied.
 upstream: Leaks in some cases. The lock expires only if kured runs with --lock-ttl (kubereboot/kured#137).
 anyNamespace: true
@@ -25,9 +25,10 @@ entries:
   - path: metadata.annotations
     keys: [weave.works/kured-node-lock]
     nodeField: .
-    # Captures nothing for "manual", the usual holder of a pause, nor for a list of locks, because removing the
-    # annotation would release all of them. It also skips a lock with a TTL, which kured leaves in place after it has expired.
+    # Captures nothing for "manual", the usual holder of a pause, nor for a list of several locks, because removing the
+    # annotation would release all of them. Live holders leave such a list by themselves.
+    # It also skips a lock with a TTL, which kured leaves in place after it has expired.
     # kured 1.4.0 and older write neither "created" nor "TTL". A lock with nothing but a nodeID was written by hand, and stays.
-    pattern: '^\{"nodeID":"(?:manual"|([^"]+)",(?:"metadata":\{(?:[^{}]|\{[^{}]*\})*\},?)?(?:"created":"[^"]*",?)?(?:"TTL":0[,}]|\}))'
+    pattern: '^(?:\{"maxOwners":\d+,"locks":\[)?\{"nodeID":"(?:manual"|([^"]+)",(?:"metadata":\{(?:[^{}]|\{[^{}]*\})*\},?)?(?:"created":"[^"]*",?)?(?:"TTL":0(?:,[^{}]*)?)?\}(?:\]\})?\s*$)'
   gracePeriod: 1h
   lock: true

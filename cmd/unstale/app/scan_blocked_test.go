@@ -89,10 +89,10 @@ func TestLockIsTheOnlyTrace(t *testing.T) {
 		run("-o", "wide").expect(t, exitOK, "taken the lock by hand")
 	}
 
-	// The preset skips a lock that expires, and a list of locks. Only why finds them.
+	// The preset skips a lock that expires, and a list of several locks. Only why finds them.
 	for _, change := range []*strings.Replacer{
 		strings.NewReplacer(`"TTL":0`, `"TTL":1800000000000`),
-		strings.NewReplacer(`'{`, `'{"maxOwners":2,"locks":[{`, `}'`, `}]}'`),
+		strings.NewReplacer(`'{`, `'{"maxOwners":2,"locks":[{`, `}'`, `},{"nodeID":"other","TTL":0}]}'`),
 	} {
 		server.Apply(t, "", change.Replace(kuredYAML("kured", "kube-system", "lost-1")))
 		run("--exit-code").expect(t, exitOK, cleanText)

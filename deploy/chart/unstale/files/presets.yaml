@@ -342,7 +342,7 @@ kured:
       - weave.works/kured-node-lock
       nodeField: .
       path: metadata.annotations
-      pattern: ^\{"nodeID":"(?:manual"|([^"]+)",(?:"metadata":\{(?:[^{}]|\{[^{}]*\})*\},?)?(?:"created":"[^"]*",?)?(?:"TTL":0[,}]|\}))
+      pattern: ^(?:\{"maxOwners":\d+,"locks":\[)?\{"nodeID":"(?:manual"|([^"]+)",(?:"metadata":\{(?:[^{}]|\{[^{}]*\})*\},?)?(?:"created":"[^"]*",?)?(?:"TTL":0(?:,[^{}]*)?)?\}(?:\]\})?\s*$)
     resource:
       group: apps
       resource: daemonsets
