@@ -34,6 +34,7 @@ type IndexedNode struct {
 // safe for concurrent use.
 type NodeIndex struct {
 	keys    sets.Set[string] // label keys to index
+	all     []*IndexedNode
 	byLabel map[label][]*IndexedNode
 	// holdsName is true for a key whose value is the Node's name on every Node that has the label.
 	holdsName map[string]bool
@@ -56,6 +57,7 @@ func (x *NodeIndex) TrackKeys(selector *corev1.NodeSelector) {
 // Add records an existing Node.
 func (x *NodeIndex) Add(name string, labels map[string]string) {
 	n := &IndexedNode{Name: name, Labels: map[string]string{}}
+	x.all = append(x.all, n)
 	x.byLabel[label{key: nameKey, value: name}] = []*IndexedNode{n}
 
 	for key, value := range labels {
@@ -73,6 +75,9 @@ func (x *NodeIndex) Add(name string, labels map[string]string) {
 		}
 	}
 }
+
+// All returns the Nodes. The caller must not modify them.
+func (x *NodeIndex) All() []*IndexedNode { return x.all }
 
 // Exists reports whether a Node has exactly this name.
 func (x *NodeIndex) Exists(name string) bool {

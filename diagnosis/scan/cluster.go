@@ -140,7 +140,7 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 		node.MachineTerminating = node.isMachineTerminating(result.HungDeletions)
 	}
 	if s.Node == "" {
-		result.BrieflyNotReady = found.BrieflyNotReady
+		result.BrieflyNotReady, result.UnsuitedClaims = found.BrieflyNotReady, found.UnsuitedClaims
 		result.Nodes = slices.DeleteFunc(result.Nodes, func(n *Node) bool { return !n.NeedsAttention() && len(n.Mentions) == 0 })
 	}
 	slices.SortFunc(result.Nodes, compareNodes)

@@ -23,6 +23,8 @@ type Result struct {
 	ReadyNodes int `json:"readyNodes"`
 	// BrieflyNotReady is stuck.Result.BrieflyNotReady. It is empty with Options.Node.
 	BrieflyNotReady []string `json:"brieflyNotReady,omitempty"`
+	// UnsuitedClaims lists the claims of unschedulable pods whose volume suits no Node. It is empty with Options.Node.
+	UnsuitedClaims []stuck.UnsuitedClaim `json:"unsuitedClaims,omitempty"`
 	// Nodes lists the nodes that need attention, worst first, and then the deleted nodes that are only mentioned. With
 	// Options.Node, it has exactly that node.
 	Nodes []*Node `json:"nodes"`

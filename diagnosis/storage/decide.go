@@ -1,7 +1,9 @@
 package storage
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -54,4 +56,27 @@ func decideVolume(v *volume, nodes *status.NodeIndex) (verdict.Decision, []strin
 		return verdict.Keep.Because(verdict.NodeAffinityMismatch, message), sets.List(mismatched)
 	}
 	return verdict.Keep.Because(verdict.PinnedToDeletedNode, message), sets.List(deleted)
+}
+
+// unsuitedLabels returns what a node affinity requires, as label selectors, if it is certain to match none of the Nodes.
+func unsuitedLabels(required *corev1.NodeSelector, nodes []*status.IndexedNode) string {
+	if required == nil {
+		return ""
+	}
+	selector, err := nodeaffinity.NewNodeSelector(required)
+	suits := func(n *status.IndexedNode) bool {
+		return selector.Match(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: n.Name, Labels: n.Labels}})
+	}
+	if err != nil || slices.ContainsFunc(nodes, suits) {
+		return ""
+	}
+	var terms []string
+	for _, term := range required.NodeSelectorTerms {
+		var parts []string
+		for _, r := range slices.Concat(term.MatchExpressions, term.MatchFields) {
+			parts = append(parts, fmt.Sprintf("%s %s (%s)", r.Key, strings.ToLower(string(r.Operator)), strings.Join(r.Values, ",")))
+		}
+		terms = append(terms, strings.Join(parts, " and "))
+	}
+	return strings.Join(terms, ", or ")
 }

@@ -175,6 +175,24 @@ func (inv *Inventory) localVolume(v *volume) *LocalVolume {
 	return out
 }
 
+// UnsuitedLabels returns, for each of the claims whose volume suits no Node, what its node affinity requires. It leaves out those
+// that are kept, and those that Evaluate reports. All Nodes must have been added.
+func (inv *Inventory) UnsuitedLabels(claims sets.Set[string]) map[string]string {
+	byClaim := map[string]string{}
+	for _, v := range inv.volumes {
+		claim := v.boundClaim()
+		if !claims.Has(claim) || inv.isKept(status.PersistentVolumes.Kind, v.Metadata.Name, claim) {
+			continue
+		}
+		if decision, _ := decideVolume(v, inv.nodes); decision.Reason == "" {
+			if labels := unsuitedLabels(v.Spec.NodeAffinity.Required, inv.nodes.All()); labels != "" {
+				byClaim[claim] = labels
+			}
+		}
+	}
+	return byClaim
+}
+
 // Evaluate returns a finding for each storage object that needs attention, sorted by reason, namespace and name. All
 // Nodes must have been added. It does not set Finding.PendingPods; package stuck does.
 func (inv *Inventory) Evaluate() []Finding {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"net/netip"
 	"path"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/component-helpers/storage/ephemeral"
 
@@ -78,6 +80,7 @@ func Find(ctx context.Context, client *kube.Client, namespace, labelSelector str
 	c.addStorage(inventory)
 	result := c.decide()
 	result.Storage, result.Lists, result.Complete = inventory.Evaluate(), lists, c.complete
+	result.UnsuitedClaims = c.findUnsuitedClaims(inventory)
 	for i := range result.Storage {
 		c.completeFinding(&result.Storage[i])
 	}
@@ -116,12 +119,31 @@ func (c *cluster) completeFinding(f *storage.Finding) {
 	}
 }
 
+// findUnsuitedClaims considers only the claims of pods that have long been unschedulable, because a zone or a node pool can be scaled
+// to zero, and takes some minutes to scale up.
+func (c *cluster) findUnsuitedClaims(inventory *storage.Inventory) (found []UnsuitedClaim) {
+	waiting := map[string]string{} // a pod for each claim
+	for _, p := range c.pods[""] {
+		for _, claim := range p.claims {
+			if c.isOlder(p.unschedulable, LongTime) && !p.terminating() {
+				waiting[claim] = p.namespace + "/" + p.name
+			}
+		}
+	}
+	required := inventory.UnsuitedLabels(sets.KeySet(waiting))
+	for _, claim := range slices.Sorted(maps.Keys(required)) {
+		found = append(found, UnsuitedClaim{Claim: claim, Pod: waiting[claim], Labels: required[claim]})
+	}
+	return found
+}
+
 // pod holds what decisions need of a Pod. A time is zero if the event has not happened.
 type pod struct {
 	namespace, name, node string
 	phase                 corev1.PodPhase
 	created               time.Time
 	scheduled, started    time.Time
+	unschedulable         time.Time
 	deletion              time.Time // the end of the grace period
 	finalizers            []string
 	held                  bool                // only finalizers keep the pod: its kubelet has stopped it, or its deletion was forced
@@ -149,6 +171,8 @@ func newPod(in *corev1.Pod) *pod {
 	for _, c := range in.Status.Conditions {
 		if c.Type == corev1.PodScheduled && c.Status == corev1.ConditionTrue {
 			p.scheduled = c.LastTransitionTime.Time
+		} else if c.Type == corev1.PodScheduled && c.Reason == corev1.PodReasonUnschedulable {
+			p.unschedulable = c.LastTransitionTime.Time
 		}
 	}
 	if in.DeletionTimestamp != nil {

@@ -68,7 +68,7 @@ type Result struct {
 	// Absent holds the other names that pods are bound to, and that no Node has. Such a Node may be about to register, or it was
 	// deleted, and has left only per-node and finished pods.
 	Absent map[string]*Node
-	// BrieflyNotReady names those of Others that block nothing and became Unknown or NotReady recently, as Nodes do when they
+	// BrieflyNotReady names those of Others that hold up no pod, and became Unknown or NotReady recently, as Nodes do when they
 	// join or are scaled down. None has the out-of-service taint. It is sorted.
 	BrieflyNotReady []string
 	// ReadyNodes is the number of Ready Nodes in the cluster.
@@ -83,6 +83,8 @@ type Result struct {
 	ByMissingHostname map[string][]Pod
 	// Storage lists the storage objects that depend on deleted nodes, with their Pending pods.
 	Storage []storage.Finding
+	// UnsuitedClaims lists the claims that keep a pod from being scheduled, and that Storage does not explain. It is sorted.
+	UnsuitedClaims []UnsuitedClaim
 	// Lists has an item for each resource that Find tried to list, including Pods and Nodes. The caller must report those
 	// with an error as not checked. If the Nodes cannot be listed, nothing was checked, and theirs is the only item.
 	Lists []storage.ListResult
@@ -151,6 +153,13 @@ type Facts struct {
 	Undrained []string
 	// OlderPods lists the pods that started before the Node was created and use its pod network, in the same format.
 	OlderPods []string
+}
+
+// UnsuitedClaim is a claim whose volume requires Labels that no Node has. Claim and Pod are NAMESPACE/NAME.
+type UnsuitedClaim struct {
+	Claim  string `json:"claim"`
+	Pod    string `json:"pod"`
+	Labels string `json:"labels"`
 }
 
 // Condition is a condition of a Node.

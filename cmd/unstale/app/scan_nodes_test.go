@@ -93,7 +93,7 @@ func TestScanOfDeadNodesAndPods(t *testing.T) {
 	framework.Equal(t, strings.Count(clean.stdout+clean.stderr, "\n"), 5)
 	f.run("-n", f.namespace).expect(t, exitOK, cleanScopeText).expectAbsent(t, cleanText)
 	applyNode("joining", "False", time.Second, 4)
-	f.run("--exit-code").expect(t, exitOK, "Briefly not Ready, blocking nothing: joining\n", "unstale why joining").expectAbsent(t, cleanText)
+	f.run("--exit-code").expect(t, exitOK, "Briefly not Ready: joining\n", "unstale why joining").expectAbsent(t, cleanText)
 
 	applyNode("dead", "Unknown", 80*time.Hour, 5)
 	applyPod("db-0", "dead", "10.1.5.5", owner)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
@@ -283,4 +284,30 @@ func TestKeepAnnotationSilencesStorageThatBlocksNothing(t *testing.T) {
 	f.run("-l", selector, "-o", "json").expect(t, exitOK).decode(t, &result)
 	framework.Equal(t, f.summarizeStorage(result.Storage), "disk[web] unlabeled[] local[db-1] job-data[job]")
 	f.run("why", "lost-2", "-l", selector).expect(t, exitOK, "-released")
+}
+
+// TestScanNamesVolumeThatSuitsNoNode has one pod that waits for a zone without Nodes, and several that only look like it.
+func TestScanNamesVolumeThatSuitsNoNode(t *testing.T) {
+	f := newFixture(t)
+	const zone = "topology.kubernetes.io/zone"
+	f.server.CreateNode(t, apiserver.Unique("node"), map[string]string{zone: f.namespace, "test": f.namespace})
+	waits := func(name string, age time.Duration, zones, metadata string) {
+		f.applyLabeled("v1", "PersistentVolume", f.namespace+"-"+name, metadata, fmt.Sprintf(`spec: {capacity: {storage: 1Gi},
+			accessModes: [ReadWriteOnce], hostPath: {path: /data}, claimRef: {namespace: %s, name: %s},
+			nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: %s, operator: In, values: [%s]}]}]}}}, status: {phase: Bound}`,
+			f.namespace, name, zone, zones))
+		f.applyLabeled("v1", "Pod", name+"-0", "", fmt.Sprintf(`spec: {containers: [{name: c, image: none}],
+			volumes: [{name: d, persistentVolumeClaim: {claimName: %s}}]},
+			status: {phase: Pending, conditions: [{type: PodScheduled, status: "False", reason: Unschedulable, lastTransitionTime: %q}]}`,
+			name, time.Now().Add(-age).UTC().Format(time.RFC3339)))
+	}
+	run := func() result { return f.run("-l", "test="+f.namespace, "--exit-code") }
+	waits("full", time.Hour, f.namespace, "")
+	waits("regional", time.Hour, "empty, "+f.namespace, "")
+	waits("scaling", 5*time.Minute, "empty", "")
+	waits("parked", time.Hour, "empty", `annotations: {unstale.dev/keep: "true"}`)
+	run().expect(t, exitOK, cleanScopeText)
+
+	waits("lost", time.Hour, "empty", "")
+	run().expect(t, exitOK, zone+" in (empty)", "/lost-0", "Keep the claim").expectAbsent(t, cleanScopeText, "full", "regional", "scaling", "parked")
 }

@@ -78,6 +78,9 @@ func (p *Plan) writeFooter(out *Buffer, wide bool) {
 	if slices.ContainsFunc(p.Targets, deletesObjects) {
 		out.fillFrom(0, 0, "Deleting an object also deletes its dependents, which cannot be restored.", out.Width)
 	}
+	if slices.ContainsFunc(p.Targets, func(t status.TargetReport) bool { return t.Target == "conntrack" }) {
+		out.fillFrom(0, 0, "Not checked: UDP streams that began without a backend, which can hang until you delete their conntrack entries.", out.Width)
+	}
 	p.writeCombinedWarnings(out, wide)
 	p.writePossiblyStale(out)
 	writeHints(out, p.Hints)

@@ -50,11 +50,12 @@ func (s *Scan) WriteText(out *Buffer) {
 		footer.fill("", nodes[i].Outage+". Check the network.", out.Width)
 	}
 	s.writeBrieflyNotReady(footer)
+	s.writeUnsuitedClaims(footer)
 	s.writeGuesses(footer)
 	s.writeHungDeletions(footer)
 	s.writeWarnings(footer)
 	switch checked := phrase.Count(len(s.Checked), "resource type"); {
-	case len(nodes)+len(s.BrieflyNotReady)+len(s.PossiblyStale)+len(s.HungDeletions)+len(s.NotChecked) > 0 || len(s.Checked) == 0:
+	case len(nodes)+len(s.BrieflyNotReady)+len(s.UnsuitedClaims)+len(s.PossiblyStale)+len(s.HungDeletions)+len(s.NotChecked) > 0 || len(s.Checked) == 0:
 		writeCoverage(footer, s.Result, s.Wide)
 	case s.Namespace+s.LabelSelector != "": // a mistyped selector matches nothing
 		footer.Printf("Checked %s, but only in the scope above, which has no findings.\n", checked)
@@ -101,7 +102,7 @@ func (s *Scan) WriteText(out *Buffer) {
 }
 
 func (s *Scan) writeBrieflyNotReady(out *Buffer) {
-	const heading = "Briefly not Ready, blocking nothing: "
+	const heading = "Briefly not Ready: "
 	names := s.BrieflyNotReady
 	if len(names) == 0 {
 		return
@@ -117,6 +118,17 @@ func (s *Scan) writeBrieflyNotReady(out *Buffer) {
 		}
 	}
 	writeExamples(out, heading, names)
+}
+
+func (s *Scan) writeUnsuitedClaims(out *Buffer) {
+	const maxListed = 2
+	for i, c := range s.UnsuitedClaims {
+		if i == maxListed && !s.Wide {
+			out.Printf("The same goes for %s; use -o wide.\n", phrase.Count(len(s.UnsuitedClaims)-i, "more claim"))
+			return
+		}
+		out.fill("", "No Node has "+c.Labels+", which claim "+c.Claim+" needs, so Pod "+c.Pod+" cannot start. Keep the claim, and add such a Node.", out.Width)
+	}
 }
 
 func (s *Scan) writeHungDeletions(out *Buffer) {
