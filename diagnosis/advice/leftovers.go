@@ -185,7 +185,10 @@ func (a *Adviser) ForLeftovers(result *scan.Result, name string) (all []Advice) 
 	isOnlyMentioned := len(node.Mentions) > 0 && len(deletions)+len(node.Items)+len(result.PossiblyStale) == 0
 	if isOnlyMentioned && node.State.IsGone() && node.NextStep == nil {
 		// There is nothing to silence: a mention alone needs no attention, and the annotation would hide later leaks in the object.
-		add(": " + question(node, name, nil))
+		// In a management cluster, the name never was a node of this cluster, and the entry can still be stale.
+		edited, _ := objectsInQuestion(node, nil)
+		add(": Only you can tell whether the product still needs its entry in " + edited + ". Go on only if it does not. " +
+			"Check which cluster the entry is about: another one can have a node of the same name.")
 		return append(all, a.editByHand(node.Mentions))
 	}
 	return all

@@ -251,7 +251,7 @@ func deleteNode(f *facts) *stuck.Step {
 	if f.onlyReturned() {
 		left = returning(&f.Pods[0]) + ". Removing the Node also ends that, and nothing else is left on it."
 	}
-	alternative := " If you have switched it off on purpose, or it awaits repair, annotate it with " + keepSetting + " until it is back. "
+	alternative := " Bring the machine back if you can. If you have switched it off on purpose, or it awaits repair, annotate it with " + keepSetting + " until it is back. "
 	condition := "If " + f.machine() + " is gone for good"
 	if f.MachineTerminating {
 		alternative = " Its Machine " + f.Machine + " is already terminating, and that normally ends with the deletion of the Node. " +

@@ -106,7 +106,8 @@ func deleteClaim(f *facts) *stuck.Step {
 	}
 	// Do not advise moving the disks, because a driver can erase the volumes that it finds on a Node of another name.
 	restore := rebooting(f) + "Bring the machine back: the volume of claim " + v.Claim + " is tied to it. " +
-		"If you cannot, check whether you can recover the data from the disks or from a replica. If the volume has a storage driver, follow its recovery instructions. "
+		"If you cannot, check whether you can recover the data from the disks or from a replica. If the volume has a storage driver, follow its recovery instructions. " +
+		"If an operator manages the application, first take this member out as that operator documents. "
 	if v.Kept {
 		return &stuck.Step{
 			Action:      stuck.RestoreMachine,

@@ -293,7 +293,7 @@ func TestQuestionNamesItsObject(t *testing.T) {
 	f.run("why", lost, "-n", f.namespace).expect(t, exitOK, "A sweep would remove:", "/backup", want)
 
 	f.applyWidget(crd, "note", "spec: {note: mentioned-1}")
-	f.run("why", "mentioned-1", "-n", f.namespace).expect(t, exitOK, "its entry in Widget "+f.namespace+"/note? ")
+	f.run("why", "mentioned-1", "-n", f.namespace).expect(t, exitOK, "its entry in Widget "+f.namespace+"/note. ").expectAbsent(t, "a node of this cluster")
 
 	// The same holds for an unverified name in a target.
 	f.configure("entries:\n" + f.policyTarget(""))

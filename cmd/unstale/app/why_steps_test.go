@@ -135,7 +135,8 @@ func TestWhyDuringIncident(t *testing.T) {
 		}
 		scan := func() result { return runCLI(t, "-o", "wide", "--kubeconfig", f.kubeconfig).expect(t, exitOK) }
 		scan().expect(t, exitOK, "Node rack-1 does not exist", "/mon-a", "Node rakc-1 does not exist", "/mon-b").expectAbsent(t, "/mon-c")
-		why("rakc-1").expect(t, exitOK, "does not exist", "/mon-b", "typo")
+		f.applyLabeled("v1", "ConfigMap", "mon-endpoints", "annotations: {node: rakc-1}", "")
+		why("rakc-1").expect(t, exitOK, "does not exist", "/mon-b", "typo", "/mon-endpoints")
 		why("well-1").expectAbsent(t, "/mon-")
 
 		f.createReport()
@@ -251,7 +252,7 @@ func TestWhyDuringIncident(t *testing.T) {
 		node("locker", "Unknown", time.Second) // an ordinary reboot
 		scan().expectAbsent(t, "lock of")
 		node("locker", "Unknown", 10*time.Minute)
-		scan().expect(t, exitOK, "lock of DaemonSet default/kured").expectAbsent(t, "blocking nothing")
+		scan().expect(t, exitOK, "lock of DaemonSet default/kured").expectAbsent(t, "Briefly not Ready")
 		for fields, isLock := range map[string]bool{"name: reboots, lock: true": true, "name: reboot-lock": false} {
 			f.configure("entries: [{" + fields + `, resource: {group: apps, version: v1, resource: daemonsets},
   paths: [{path: metadata.annotations, keys: [weave.works/kured-node-lock], nodeField: ., pattern: '"nodeID":"([^"]+)"'}]}]`)

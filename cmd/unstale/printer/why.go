@@ -44,7 +44,8 @@ type Why struct {
 func (w *Why) WriteText(out *Buffer) {
 	node := w.Nodes[0]
 	deferred := node.NextStep != nil && !w.Wide
-	urgent := deferred && node.BlocksWorkload()
+	// An operator may generate the selector from one of the objects that mention the name.
+	urgent := deferred && node.BlocksWorkload() && node.NextStep.Action != stuck.ChangeSelector
 
 	w.writeContext(out)
 	w.writeState(out, node)
