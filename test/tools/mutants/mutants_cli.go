@@ -80,7 +80,7 @@ var cliMutants = []mutant{
 	{"the sweep of a hold has the agents' configuration", cli, "TestSweepOfHoldUsesAgentsConfig",
 		"diagnosis/advice/hints.go", `hasOwnTarget || (len(args) > 0 && source != "")`, `hasOwnTarget && source == ""`},
 	{"a plan without --config warns next to an outdated report too", cli, "TestPlanWarnsAboutPresetsThatAgentsLack",
-		"cmd/unstale/app/targets.go", "c.agents.Reports()", "c.agents.FreshReports()"},
+		"cmd/unstale/app/targets.go", "c.agents.Reports()...", "c.agents.FreshReports()..."},
 	{"a sweep without --config leaves the agents' own targets alone", cli, "TestCommandsAddTheAgentsTargets",
 		"diagnosis/selection/releases.go", "if target.FromPreset {", "if true {"},
 	{"a sweep without --config obeys a copy that only reports", cli, "TestSweepObeysTheAgentsCopy",
