@@ -51,7 +51,7 @@ type Removal struct {
 	// Nodes names the first nodes whose state was removed, and counts the others.
 	// +kubebuilder:validation:MaxLength=1024
 	Nodes string `json:"nodes"`
-	// Records is an undo file of at most 1 MiB, compressed with gzip. It has the removed entries. Only a backup has the content of objects, of up to 4 MiB.
+	// Records is an undo file of at most 4 MiB, compressed with gzip. It has the removed entries. Only a backup has the content of objects.
 	// +kubebuilder:validation:MaxLength=1400000
 	Records []byte `json:"records"`
 }

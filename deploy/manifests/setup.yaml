@@ -685,9 +685,8 @@ spec:
             maxLength: 63
             type: string
           records:
-            description: Records is an undo file of at most 1 MiB, compressed with
-              gzip. It has the removed entries. Only a backup has the content of objects,
-              of up to 4 MiB.
+            description: Records is an undo file of at most 4 MiB, compressed with
+              gzip. It has the removed entries. Only a backup has the content of objects.
             format: byte
             maxLength: 1400000
             type: string

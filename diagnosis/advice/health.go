@@ -9,7 +9,7 @@ import (
 
 // AwaitConfigStep says what to do while agents have not loaded a change.
 const AwaitConfigStep = "Wait, because a kubelet takes up to two minutes to deliver a change. " +
-	"If it takes longer, check that the kubelet of that node is running, and that its agent is not older than this CLI, as it is if an upgrade has stalled."
+	"If it takes longer, check that the kubelet of that node is running, and that its agent is not older than this CLI."
 
 // HealthStep returns what to do about the most severe problem of the agents themselves, or "" if they have none. state is
 // the report's overall state. A failing target has its advice in its own message.

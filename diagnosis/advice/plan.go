@@ -159,7 +159,7 @@ func pauses(p *Plan, w *warnings) {
 	if p.Config.Paused {
 		w.add(fmt.Sprintf("%s is paused, so removals were stopped on purpose; with this configuration, agents and sweeps with --yes remove nothing", p.Config.Source))
 	} else if err := checkNotPaused(p.Releases, p.Adviser.Reports); err != nil {
-		w.add(err.Error() + "; their pause stops only a sweep with --yes and without --config")
+		w.add(err.Error() + "; their pause stops neither a sweep that asks, nor one with a configuration of its own")
 	}
 }
 

@@ -54,6 +54,6 @@ func ForMissingState(commands []string) []Advice {
 	if len(commands) == 0 {
 		return nil
 	}
-	return []Advice{{Commands: commands, Text: "The agents removed state under this name before this Node registered, and it has not come back. " +
+	return []Advice{{Commands: commands, Text: "The agents removed state under this name before this Node registered, and that state is still missing. " +
 		"Restore it only if this is the same machine:"}}
 }

@@ -65,7 +65,7 @@ func unsuitedLabels(required *corev1.NodeSelector, nodes []*status.IndexedNode) 
 	}
 	selector, err := nodeaffinity.NewNodeSelector(required)
 	suits := func(n *status.IndexedNode) bool {
-		return selector.Match(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: n.Name, Labels: n.Labels}})
+		return selector.Match(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Labels: n.Labels}})
 	}
 	if err != nil || slices.ContainsFunc(nodes, suits) {
 		return ""
@@ -73,7 +73,7 @@ func unsuitedLabels(required *corev1.NodeSelector, nodes []*status.IndexedNode) 
 	var terms []string
 	for _, term := range required.NodeSelectorTerms {
 		var parts []string
-		for _, r := range slices.Concat(term.MatchExpressions, term.MatchFields) {
+		for _, r := range term.MatchExpressions {
 			parts = append(parts, fmt.Sprintf("%s %s (%s)", r.Key, strings.ToLower(string(r.Operator)), strings.Join(r.Values, ",")))
 		}
 		terms = append(terms, strings.Join(parts, " and "))

@@ -45,7 +45,7 @@ func TestUpgradeKeepsPause(t *testing.T) {
 	if version, _ := exec.Command(Helm(t), "version", "--short").Output(); !strings.HasPrefix(string(version), "v3.") {
 		force = " --force-conflicts"
 	}
-	for _, edit := range []string{"paused: true", "paused: [true"} { // agents also pause if they cannot read the file
+	for _, edit := range []string{"paused: true", "pasued: true", "paused: [true"} { // agents also pause if they cannot read the file
 		configMap := s.Get(t, configMaps, "unstale", "unstale")
 		data := configMap.Object["data"].(map[string]any)
 		data["unstale.yaml"] = strings.Replace(data["unstale.yaml"].(string), "paused: false", edit, 1)

@@ -84,13 +84,13 @@ gossip:
 {{- end -}}
 
 {{/*
-unstale.isPaused returns config.paused. If that is unset, it returns what the installed ConfigMap says, so that only an explicit false
-resumes. Agents also pause if that is no longer YAML. The result is cached, so that all templates agree.
+unstale.isPaused returns config.paused. If that is unset, it is true unless the installed ConfigMap, if any, says false. A mistyped
+edit also pauses the agents, and may have been meant to. The result is cached, so that all templates agree.
 */}}
 {{- define "unstale.isPaused" -}}
 {{- if not (or (hasKey .Values.config "paused") (hasKey . "wasPaused")) -}}
-  {{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (include "unstale.fullname" .) | dig "data" "unstale.yaml" "" | fromYaml -}}
-  {{- $_ := set . "wasPaused" (or $installed.paused $installed.Error) -}}
+  {{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (include "unstale.fullname" .) | dig "data" "unstale.yaml" "paused: false" -}}
+  {{- $_ := set . "wasPaused" (ne (toString (fromYaml $installed).paused) "false") -}}
 {{- end -}}
 {{- or .Values.config.paused .wasPaused | empty | not -}}
 {{- end -}}
