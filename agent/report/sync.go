@@ -141,6 +141,8 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 		s.Targets = in.previous.DeepCopy().Status.Targets // the report was recreated, so keep the removal counts
 	}
 	setRows(s, r.opts.Node, in)
+	published := s.Nodes[r.opts.Node].ConfigHash // after a crash, that of the previous process
+	hasNewConfig := in.hasReloaded || published != "" && published != in.ConfigHash
 
 	switch in.role {
 	case owner:
@@ -161,7 +163,7 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 		}
 	}
 
-	sumTargets(s, in, previous != v1alpha1.NoAgents && !in.hasReloaded)
+	sumTargets(s, in, previous != v1alpha1.NoAgents && !hasNewConfig)
 	sumTotals(s)
 	if in.role >= elected {
 		state, message := overallState(report, in, previous, previousMessage)

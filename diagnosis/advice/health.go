@@ -27,7 +27,7 @@ func HealthStep(report *v1alpha1.SweepReportStatus, state v1alpha1.State) string
 	case len(nodes[v1alpha1.ConfigurationRejected]) > 0:
 		return verdict.LookupHelp(string(v1alpha1.ConfigurationRejected)).Advice
 	case len(report.PausedAgents()) > 0:
-		return "When it is safe to resume, set `paused: false` in the configuration. With the chart, upgrade with --set config.paused=false."
+		return "When it is safe to resume, set `paused: false` in the configuration. With the chart, upgrade with --reset-then-reuse-values --set config.paused=false."
 	}
 	return ""
 }

@@ -43,10 +43,17 @@ func IsStillMissing(node *scan.Node, record *status.UndoRecord) bool {
 		return false
 	}
 	ref := record.Object.Ref()
-	return !slices.ContainsFunc(node.Items, func(item scan.Item) bool {
-		hasPath := len(record.Entries) == 0 || item.Path == record.Entries[0].Path
-		return hasPath && item.Resource == ref.Resource.GroupResource().String() && item.Namespace == ref.Namespace && item.Name == ref.Name
-	})
+	lacks := func(path string) bool {
+		return !slices.ContainsFunc(node.Items, func(item scan.Item) bool {
+			return item.Path == path && item.Resource == ref.Resource.GroupResource().String() && item.Namespace == ref.Namespace && item.Name == ref.Name
+		})
+	}
+	return len(record.Entries) == 0 && lacks("") || slices.ContainsFunc(record.Entries, func(e status.RemovedEntry) bool { return lacks(e.Path) })
+}
+
+// IsLock reports whether a record is about a lock. A Node that has returned must not get that back, because nothing would release it.
+func IsLock(targets []status.Target, record *status.UndoRecord) bool {
+	return slices.ContainsFunc(targets, func(t status.Target) bool { return t.Lock && t.Name == record.Target })
 }
 
 // ForMissingState returns the advice to run the given undo commands.

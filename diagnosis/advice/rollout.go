@@ -32,6 +32,6 @@ func RolloutStep(d *DaemonSet) string {
 		return ""
 	}
 	return fmt.Sprintf("DaemonSet %s/%s has updated %d of %d agents, and replaces no more while %d are unavailable. If that lasts, read the Events of their pods. "+
-		"If their nodes are dead or full, upgrade the release again with --set updateStrategy.rollingUpdate.maxUnavailable=%d.",
+		"If their nodes are dead or full, upgrade the release again with --reset-then-reuse-values --set updateStrategy.rollingUpdate.maxUnavailable=%d.",
 		d.Metadata.Namespace, d.Metadata.Name, s.Updated, s.Desired, s.Unavailable, s.Unavailable+1)
 }

@@ -150,18 +150,25 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		return fmt.Errorf("identify the cluster: %w", err)
 	}
 	targets, sources := selected.Restorable(config.PresetOnlyReports)
-	plan := undo.NewPlan(cmd.Context(), client, input.records, undo.Options{
-		ClusterUID:         clusterUID,
-		Targets:            targets,
-		CreateObjects:      o.createObjects || !hasFile, // reviewObjects decides about those of the history
-		UnconfirmedObjects: input.unconfirmedObjects,
-	})
 	nodes := liveness.NewTracker(client, nil)
 	loadNodes := sync.OnceFunc(func() { nodes.Load(cmd.Context()) }) // if this fails, no Node counts as live, which errs toward the warning
 	isLive := func(node string) bool {
 		loadNodes()
 		return nodes.Lookup(node).Node != ""
 	}
+	input.records = slices.DeleteFunc(input.records, func(r status.UndoRecord) bool {
+		isLeftOut := !hasFile && advice.IsLock(targets, &r) && isLive(r.Node)
+		if isLeftOut {
+			input.warnings = append(input.warnings, "left out the lock of "+r.Node+", because that Node is back, and might never release it")
+		}
+		return isLeftOut
+	})
+	plan := undo.NewPlan(cmd.Context(), client, input.records, undo.Options{
+		ClusterUID:         clusterUID,
+		Targets:            targets,
+		CreateObjects:      o.createObjects || !hasFile, // reviewObjects decides about those of the history
+		UnconfirmedObjects: input.unconfirmedObjects,
+	})
 	review := printer.Undo{Header: o.newHeader("Undo", client.Config().Host)}
 	review.AgentConfigurations = sources
 	review.Warnings = slices.Concat(input.problems.Messages(), input.warnings, advice.WarnOfAgents(plan, reports, reportsErr, client.Now(), isLive))

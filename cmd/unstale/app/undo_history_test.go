@@ -220,6 +220,21 @@ func TestWhyLeadsToUndo(t *testing.T) {
 	why(node).expectAbsent(t, " undo ")
 }
 
+// TestReturnedNodeGetsNoLock verifies that neither why nor undo --since gives a lock back to a Node that would not release it.
+func TestReturnedNodeGetsNoLock(t *testing.T) {
+	f := newFixture(t)
+	node := apiserver.Unique("returned")
+	f.addKeys(node)
+	records := f.sweepToRecords()
+	f.saveHistory(func(h *undo.History) { h.Add(verdict.NodeNotFound, records...) })
+	f.configure("entries:\n" + f.policyTarget("trusted: true, lock: true"))
+	f.createNodes(node)
+
+	f.run("why", node, "-n", f.namespace).expect(t, exitOK).expectAbsent(t, " undo ")
+	f.run("undo", "--since=1h", "--yes").expect(t, exitOK, "left out the lock of "+node, "3 restored")
+	f.expectKeys(allKeys)
+}
+
 func TestUndoSinceUsage(t *testing.T) {
 	f := newFixture(t)
 	for _, args := range [][]string{{}, {"--since=1h", "file"}, {"--since=0"}, {"--since=-1h"}} {

@@ -118,7 +118,7 @@ func (c *cluster) suggestUndo(node *scan.Node, now time.Time) (commands []string
 		var hasObjects bool
 		// The answer is complete without this, so it does not matter if the user may not read the history.
 		_ = undo.EachRecord(c.cmd.Context(), c.client, undo.RemovalSelector(report), since, func(record *status.UndoRecord) {
-			if matches(record.Node) && advice.IsStillMissing(node, record) {
+			if matches(record.Node) && advice.IsStillMissing(node, record) && !advice.IsLock(c.Targets, record) {
 				age, hasObjects = max(age, now.Sub(record.Time)+2*time.Hour), hasObjects || len(record.Entries) == 0 // the command stays valid for an hour
 			}
 		})

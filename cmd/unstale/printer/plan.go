@@ -79,7 +79,7 @@ func (p *Plan) writeFooter(out *Buffer, wide bool) {
 		out.fillFrom(0, 0, "Deleting an object also deletes its dependents, which cannot be restored.", out.Width)
 	}
 	if slices.ContainsFunc(p.Targets, func(t status.TargetReport) bool { return t.Target == "conntrack" }) {
-		out.fillFrom(0, 0, "Not checked: UDP streams that began without a backend, which can hang until you delete their conntrack entries.", out.Width)
+		out.fillFrom(0, 0, "This leaves out UDP streams that began without a backend, which can hang until you delete their conntrack entries.", out.Width)
 	}
 	p.writeCombinedWarnings(out, wide)
 	p.writePossiblyStale(out)
