@@ -145,10 +145,10 @@ func TestConfigReload(t *testing.T) {
 		return nil
 	})
 
-	// Reinstalling the chart ends the pause, so the agents remove those keys, and enable conntrack timestamps.
+	// An explicit false ends the pause, so the agents remove those keys, and enable conntrack timestamps.
 	m := c.machines[1]
 	runCommand(t, m.containerd.Command("sh", "-c", "echo 0 >"+conntrackTimestampSysctl))
-	c.install(t)
+	c.helmUpgrade(t, "config.paused=false")
 	c.syncConfigVolumes(t)
 	c.waitForKeyRemoval(t, "stale-1")
 	c.waitForKeyRemoval(t, "stale-2")

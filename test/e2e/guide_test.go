@@ -233,9 +233,12 @@ func TestInstallationGuide(t *testing.T) {
 	r.editValues("image:\n", "image:\n  tag: next\n")
 	r.run(upgrade[0].Text)
 	waitForReplacement()
-	if out := r.run(upgrade[1].Text); !strings.Contains(out, "UP-TO-DATE") || !strings.Contains(out, "PAUSED") {
-		t.Error("the check does not show the rollout, and that the upgrade has kept the pause")
-	}
+	waitFor(t, "the check to show the rollout, and that the upgrade has kept the pause", func() error {
+		if out, err := r.try(upgrade[1].Text); err != nil || !strings.Contains(out, "UP-TO-DATE") || !strings.Contains(out, "PAUSED") {
+			return fmt.Errorf("got the error %w, and the output:\n%s", err, out)
+		}
+		return nil
+	})
 
 	// The next upgrade resumes removals, so the restored key needs protection. It enables node recovery too, which leaves the first
 	// DaemonSet with only two nodes, so that the dead one does stall its rollout.

@@ -63,6 +63,7 @@ func TestUnresponsiveBackends(t *testing.T) {
 	iptables("-I FORWARD -d %s -j REJECT --reject-with icmp-host-unreachable", unreachable.ip) // as when ARP fails
 	// The last rule for the Service still leads to the unreachable backend, whose errors would end an attempt.
 	iptables("-t nat -I PREROUTING -d "+serviceIP.String()+" -p tcp -j DNAT --to-destination %s", dark.ip)
+	iptables("-I FORWARD -d %s -p tcp --syn -j ACCEPT", dark.ip) // a packet gets an entry only if it leaves the node
 	connected := make(chan error, 1)
 	go func() {
 		conn, err := dialInNamespace(client.netns, &net.Dialer{}, "tcp", netip.AddrPortFrom(serviceIP, echoPort).String())
