@@ -53,8 +53,8 @@ func (c *cluster) helmUpgrade(t testing.TB, set ...string) {
 	}
 	logStep("$ helm %s", strings.Join(args, " "))
 
-	// These flags are the same for every call, and are left out of the log.
-	args = append(args, "--create-namespace", "--values", c.values, "--kubeconfig", c.Kubeconfig)
+	// These flags are the same for every call, and are left out of the log. Helm must overwrite the changes of editConfig.
+	args = append(args, "--force-conflicts", "--create-namespace", "--values", c.values, "--kubeconfig", c.Kubeconfig)
 	runCommand(t, exec.Command("helm", args...))
 }
 
