@@ -97,6 +97,7 @@ func TestInstall(t *testing.T) {
 	if !strings.Contains(enforceNotes, "delete the Leases") {
 		t.Errorf("the notes do not name the risk of the preset kubernetes:\n%s", enforceNotes)
 	}
+	runCLI(t, s.Kubeconfig, append(findCLIArgs(t, enforceNotes, "sweep"), "--yes")...)
 
 	// Paused pruners do not remove their taints, so the notes must suggest "unstale untaint" after the pause, and not before.
 	if strings.Contains(enforceNotes, "unstale untaint") {
@@ -104,7 +105,6 @@ func TestInstall(t *testing.T) {
 	}
 	pauseNotes := runHelmScript(t, s, findHelmCommand(t, enforceNotes, "paused=true"))
 	assertUntaints(t, s, findCLIArgs(t, pauseNotes, "untaint"))
-	runCLI(t, s.Kubeconfig, append(findCLIArgs(t, enforceNotes, "sweep"), "--yes")...)
 
 	if _, err := runHelm(t, s, "unstale", "uninstall", "unstale"); err != nil {
 		t.Fatal(err)
