@@ -354,7 +354,9 @@ save unstale-gossip token default
 	}
 	r.run(script)
 
-	keys := func(name string) []string { return strings.Fields(framework.ReadFile(t, filepath.Join(r.dir, name))) }
+	keys := func(name string) []string {
+		return regexp.MustCompile(`(?m)^[^#\s]\S*`).FindAllString(framework.ReadFile(t, filepath.Join(r.dir, name)), -1) // without comments
+	}
 	old, replacement := keys("default")[0], keys("step-3")[0]
 	framework.Equal(t, old == replacement, false)
 	framework.Equal(t, [][]string{keys("step-1"), keys("step-2"), keys("step-3")}, [][]string{{old, replacement}, {replacement, old}, {replacement}})
